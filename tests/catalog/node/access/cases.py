@@ -1,120 +1,101 @@
-"""Every request with the permissions that it needs, and the data to try them on.
+"""Every call with the permissions that it needs, and the data to try them on.
 
 The permissions are taken from Consul's documentation and docs/registries/access-control.md, not
 from the code.
 
 `key:write:ka` is one permission, and `ka*` stands for all names that begin with `ka`. A space means
-"and", and `|` means "or". `OPEN` requests work even with an unknown token.
+"and", and `|` means "or". `OPEN` calls work even with an unknown token, and
+`NOBODY` has those that no token permits.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
+from attrs import asdict, frozen
+
 from catalog import Node, Service, Status, TtlCheck
-from catalog.cluster.operator import (
-    AddServer,
-    GetAutopilotConfig,
-    Health,
-    Peers,
-    RemovePeer,
-    TransferLeadership,
-)
-from catalog.members import (
-    ChangeKeyring,
-    ForceLeave,
-    Info,
-    InspectAgent,
-    InspectCluster,
-    JoinGossip,
-    KeyAction,
-    Leave,
-    Members,
-    Metrics,
-    Ready,
-    Reload,
-)
-from catalog.cluster.settings import SetAutopilotConfig
+from catalog.cluster.membership import Membership
+from catalog.cluster.operator import Operator
+from catalog.cluster.status import AgentStatus
 from catalog.config.autopilot import AutopilotConfig
-from catalog.features.acl.requests import (
-    AgentToken,
-    Authorize,
-    Bootstrap,
-    ChangeAccess,
-    Policies,
-    ResolveToken,
-    Roles,
-    SetAgentToken,
-    Tokens,
-)
-from catalog.features.acl.tables import DeleteRole
-from catalog.features.coordinates.batches import UpdateCoordinate
-from catalog.features.coordinates.table import Coordinates, SetCoordinates
-from catalog.registry.coordinates import Coordinate
-from catalog.features.kv.commands import (
+from catalog.members import KeyAction
+from catalog.needs import Access
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog.node.access.server import AccessServer
+from catalog.node.control import AgentControl
+from catalog.node.local.registrar import Registrar
+from catalog.node.lookups import Lookups
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import AccessRole, AccessRows, Mode, Policy, Token
+from catalog.registry.base import BaseRegistry
+from catalog.registry.coordinates import Coordinate, Coordinates
+from catalog.registry.indexes import Indexes
+from catalog.registry.kept import Holders
+from catalog.registry.keys.part import Keys
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import CheckState
+from catalog.registry.sessions.part import Sessions
+from catalog.registry.sessions.values import Behaviour, SessionRecord
+from catalog.registry.settings import Settings
+from catalog.registry.standard import Registry
+from catalog.registry.steps import (
     Acquire,
+    CreateSession,
     DeleteKey,
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    DestroySession,
     ExpectAbsent,
     ExpectHolder,
     ExpectIndex,
     PutKey,
-    ReadKey,
-    ReadTree,
-    Release,
-)
-from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
-from catalog.features.local.requests import (
-    Deregister,
-    DeregisterLocalCheck,
-    Drain,
-    Heartbeat,
-    LocalChecks,
-    LocalService,
-    LocalServices,
-    Maintain,
-    Register,
-    RegisterLocalCheck,
-    Report,
-)
-from catalog.features.services import CheckState
-from catalog.features.services.commands import (
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
     ReadCheck,
+    ReadKey,
     ReadNode,
     ReadService,
+    ReadTree,
     RegisterCheck,
     RegisterNode,
     RegisterService,
-    SetCheck,
-    SetNodeHealth,
+    Release,
 )
-from catalog.features.services.queries import (
-    Checks,
-    GetNode,
-    GossipServices,
-    Lookup,
-    Nodes,
-    Services,
-)
-from catalog.features.sessions import Behaviour
-from catalog.features.sessions.table import (
-    CreateSession,
-    DestroySession,
-    GetSession,
-    RenewSession,
-    Sessions,
-)
-from catalog.registry.sessions.values import SessionRecord
-from catalog.rpc.request import Request
-from catalog.store.command import Command
-from catalog.store.leases import RenewRow, RenewRows
-from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
-from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
-from catalog.watch.requests import Tables, Watch, WatchMany
+from catalog.registry.transactions import Transactions
+from catalog.servers.options import ReadOptions
+from catalog.wan.route import Wan
+from quorum.objects.commands import marked
 
-OPEN = "open"
+
+@frozen
+class Case:
+    """One call of the replicated class or of an agent."""
+
+    method: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+    def __str__(self) -> str:
+        return f"{self.method.__qualname__}{(*self.args, *self.kwargs.items())}"
+
+    async def send(self, catalog: Any) -> Any:
+        """Make the call with a catalog; for the class also with a part of a client of quorum."""
+        how = "call" if hasattr(self.method, "offer") else "do" if marked(self.method) else "read"
+        return await getattr(catalog, how)(self.method, *self.args, **self.kwargs)
+
+
+def case(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Case:
+    return Case(method, args, kwargs)
+
+
+def command_of(step: Any) -> Case:
+    """Return the command that a step of a transaction stands for."""
+    part, name = step.CALLS.split(".")
+    return Case(getattr(type(getattr(Registry(), part)), name), (), asdict(step, recurse=False))
+
+
+OPEN, NOBODY = "open", "nobody"
 ID, OTHER = (f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12")
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 
@@ -135,7 +116,7 @@ CHECK = CheckState("own", Status.PASSING, "output-of-one")
 PLACE = Coordinate("node-x", (0.0,) * 8)
 SESSION = SessionRecord(ID, "node-x", "name-of-session", Behaviour.RELEASE, None, 0, ())
 LOCAL = Service("sv-local", "mine", checks=[TtlCheck(600, id="ttl", notes="note-of-ttl")])
-DATA: list[Command[Any]] = [
+DATA: list[Any] = [
     *(PutKey(key, f"value{number}".encode()) for number, key in enumerate(NAMES["key"])),
     RegisterNode(NODE),
     RegisterNode(Node("node-xy", "10.7.0.2")),
@@ -143,7 +124,6 @@ DATA: list[Command[Any]] = [
     RegisterService("node-xy", Service("sv-ab", "two", meta={"m": "instance-two"})),
     RegisterCheck("node-x", CHECK, "one"),
     RegisterCheck("node-x", CheckState("disk", Status.PASSING, "output-of-disk")),
-    SetCoordinates((PLACE,)),
     CreateSession(SESSION),
     Acquire("kb", b"value2", ID),
 ]
@@ -177,61 +157,89 @@ STEPS: dict[str, list[Any]] = {
     "key:write:ka": [PutKey("ka", b""), DeleteKey("ka"), Acquire("ka", b"", ID),
                      Release("ka", b"", ID)],
     "key:write:ka*": [DeleteKey("ka", recurse=True)],
-    "node:write:node-x": [
-        RegisterNode(Node("node-x", "10.8.0.1")), DeregisterNode("node-x"),
-        SetNodeHealth("node-x", Status.WARNING, ""), SetCoordinates((PLACE,)),
-        DeregisterCheck("node-x", "disk"), SetCheck("node-x", "disk", Status.WARNING, "")],
-    "service:write:sv-a": [RegisterCheck("node-x", CHECK, "one"),
-                           SetCheck("node-x", "own", Status.WARNING, "")],
+    "node:write:node-x": [RegisterNode(Node("node-x", "10.8.0.1")), DeregisterNode("node-x"),
+                          DeregisterCheck("node-x", "disk")],
+    "service:write:sv-a": [RegisterCheck("node-x", CHECK, "one")],
     "service:write:sv-a node:write:node-x": [RegisterCheck("node-x", CHECK)],
     "service:write:sv-a service:write:new": [RegisterService("node-x", Service("new", "one"))],
     REMOVE_ONE: [DeregisterService("node-x", "one"), DeregisterCheck("node-x", "own")],
     "session:write:node-x": [CreateSession(SESSION), DestroySession(ID)],
-    "operator:write": [SetAutopilotConfig(AutopilotConfig())],
 }  # fmt: skip
 
-REQUESTS: dict[str, list[Request[Any]]] = {
-    OPEN: [Info(), Peers(), Datacenters(), AddServer("s9"), Ready(), Bootstrap()],
+WAITING = ReadOptions(after=1, wait=0.01)
+CALLS: dict[str, list[Case]] = {
+    OPEN: [case(AgentStatus.info), case(AgentStatus.ready), case(Operator.peers),
+           case(Wan.datacenters), case(AgentControl.servers), case(AgentControl.diagnose)],
+    NOBODY: [
+        case(AccessServer.bootstrap), case(Tokens.mode), case(Tokens.export),
+        case(Tokens.set_mode, None), case(Tokens.set_mode, Mode(Access.WRITE, "dc1")),
+        case(Tokens.check_bootstrap, None), case(Tokens.bootstrap, Token(ID, "x"), 1),
+        case(Tokens.mirror, AccessRows({}, {OTHER: None}, {})),
+        case(Registrar.withdraw, "mine", "1")],
     "": [
-        Members(), Lookup("sv-a"), Lookup("sv-ab", max_age=60), Services(), Nodes(),
-        GossipServices(), Tables(),
-        Nodes(after=1), GetNode("node-x"), Checks(), Keys(), Items(), Sessions(),
-        Keys("ka/", separator="/"), GetSession(ID),
-        Coordinates(), LocalServices(), LocalChecks(), ResolveToken(),
-        Authorize(()),
-    ],
-    "key:read:ka": [Get("ka"), Get("ka", after=1)],
-    "key:write:ka": [IsDelayed("ka")],
-    "key:read:ka*": [Watch("keys", "prefix", "ka", None),
-                     WatchMany("a", 1, ((1, Watch("keys", "prefix", "ka", None)),))],
-    "service:read:sv-a node:read:*": [Watch("services", "service", "sv-a"),
-        WatchMany("b", 1, ((1, Watch("services", "service", "sv-a")),))],
-    "service:read:sv-local": [LocalService("mine")],
+        case(Membership.members), case(Lookups.lookup, "sv-a"), case(Lookups.services),
+        case(Lookups.lookup, "sv-ab", ReadOptions(max_age=60)), case(Lookups.nodes),
+        case(Lookups.gossip_services), case(Lookups.nodes, WAITING), case(Lookups.node, "node-x"),
+        case(Lookups.checks), case(Services.lookup, "sv-a"), case(Services.names),
+        case(Services.nodes), case(Services.node, "node-x"), case(Services.checks),
+        case(Keys.names), case(Keys.items), case(Keys.names, "ka/", separator="/"),
+        case(Sessions.all), case(Sessions.get, ID), case(Coordinates.find),
+        case(Registrar.services), case(Registrar.checks), case(Tokens.resolve),
+        case(Tokens.inspect), case(Indexes.latest), case(Holders.find, ID),
+        case(Transactions.denials, (ReadKey("ka"),)),
+        case(Transactions.read, (ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"))),
+        case(Holders.renew, ID), case(Holders.release, ID)],
+    "key:read:ka": [case(Keys.get, "ka")],
+    "key:write:ka": [case(Keys.is_delayed, "ka")],
+    "key:read:ka*": [case(Keys.tree, "ka")],
+    "service:read:sv-local": [case(Registrar.service, "mine")],
     "service:write:sv-local": [
-        Register(LOCAL), Drain("mine"), Heartbeat("mine"), Report("ttl"),
-        Maintain("mine"), RegisterLocalCheck(TtlCheck(600, id="more"), "mine"),
-        DeregisterLocalCheck("ttl")],
-    "service:write:sv-local service:write:new": [Register(Service("new", "mine"))],
-    REMOVE_MINE: [Deregister("mine")],
-    "node:write:n1": [Maintain(), RegisterLocalCheck(TtlCheck(600, id="node"))],
-    "node:write:node-x": [UpdateCoordinate(PLACE)],
-    "session:write:node-x": [RenewSession(ID)],
-    "feature:write:sessions": [RenewRow("sessions", ID), RenewRows("c", {"sessions": {ID: 1}})],
-    "agent:read:n1": [Metrics(), InspectAgent()],
-    "agent:write:n1": [Leave(), Reload(), JoinGossip(("127.0.0.1:1",)),
-                       SetAgentToken(AgentToken.REPLICATION, "x")],
-    "operator:read": [Health(), GetAutopilotConfig(), InspectCluster()],
-    "operator:write": [RemovePeer("s9"), TransferLeadership("s9"), ForceLeave("s9"),
-                       JoinWan(("127.0.0.1:1",)), ForceLeaveWan("s9.dc1")],
-    "keyring:read": [ChangeKeyring()],
-    "keyring:write": [ChangeKeyring(KeyAction.ROTATE, bytes(32))],
-    "acl:read": [Tokens(), Policies(), Roles(), ResolveToken(ANONYMOUS),
-                 Authorize((), ANONYMOUS)],
-    "acl:write": [ChangeAccess(DeleteRole(ID)), OpenSnapshot(), ReadSnapshot("x", 0),
-                  RestoreChunk("x", 5, b"")],
+        case(Registrar.register, LOCAL), case(Registrar.drain, "mine"),
+        case(Registrar.heartbeat, "mine"), case(Registrar.report, "ttl"),
+        case(Registrar.maintain, "mine"), case(Registrar.hold, "mine", "1"),
+        case(Registrar.register_check, TtlCheck(600, id="more"), "mine"),
+        case(Registrar.deregister_check, "ttl")],
+    "service:write:sv-local service:write:new": [case(Registrar.register, Service("new", "mine"))],
+    REMOVE_MINE: [case(Registrar.deregister, "mine")],
+    "node:write:n1": [case(Registrar.maintain),
+                      case(Registrar.register_check, TtlCheck(600, id="node"))],
+    "node:write:node-x": [
+        case(Coordinates.update, (PLACE,)), case(Services.register_agent, NODE),
+        case(Services.set_node_health, "node-x", Status.WARNING),
+        case(Services.set_check, "node-x", "disk", Status.WARNING),
+        case(Services.sync, "node-x", None, ())],
+    "service:write:sv-a": [case(Services.set_check, "node-x", "own", Status.WARNING),
+                           case(Services.sync, "node-x", SERVICE, (CHECK,))],
+    "session:write:node-x": [case(Sessions.renew, ID)],
+    "agent:read:n1": [case(AgentControl.metrics), case(AgentStatus.inspect)],
+    "agent:write:n1": [case(AgentControl.leave), case(AgentControl.reload),
+                       case(Membership.join_gossip, ("127.0.0.1:1",)),
+                       case(AgentTokens.set, AgentToken.REPLICATION, "x")],
+    "operator:read": [case(Operator.health), case(Operator.autopilot_config),
+                      case(Settings.autopilot), case(AgentStatus.inspect_cluster)],
+    "operator:write": [
+        case(Operator.remove_peer, "s9"), case(Operator.transfer_leadership, "s9"),
+        case(Membership.force_leave, "s9"), case(Wan.join, ("127.0.0.1:1",)),
+        case(Wan.force_leave, "s9.dc1"), case(Settings.set_autopilot, AutopilotConfig())],
+    "keyring:read": [case(Membership.change_keys), case(Wan.change_keys)],
+    "keyring:write": [case(Membership.change_keys, KeyAction.ROTATE, bytes(32))],
+    "acl:read": [case(Tokens.tokens), case(Tokens.policies), case(Tokens.roles),
+                 case(Tokens.resolve, ANONYMOUS), case(Tokens.inspect, ANONYMOUS)],
+    "acl:write": [
+        case(Tokens.set_token, Token(ID, "x")), case(Tokens.delete_token, ID),
+        case(Tokens.set_policy, Policy(ID, "new")), case(Tokens.delete_policy, ID),
+        case(Tokens.set_role, AccessRole(ID, "new")), case(Tokens.delete_role, ID),
+        case(BaseRegistry.check_operator), case(Services.read_node, "node-x"),
+        case(Services.read_instance, "node-x", "one"), case(Services.read_check, "node-x", "own")],
 }  # fmt: skip
 
-DISRUPTIVE = ("Leave(",)
-"""Requests that are only sent when they must be denied."""
-UNREPEATABLE = ("Bootstrap(",)
-"""Requests that are always denied, because the cluster has a management token."""
+FOR_SERVERS = [
+    case(AccessServer.export),
+    case(Operator.admit, "s9", "registry", checks_tokens=True),
+    case(AgentStatus.commands),
+    case(AgentStatus.exclude, "a reason"),
+]
+"""Calls that need no token, but the certificate of a server."""
+
+DISRUPTIVE = ("AgentControl.leave(", "Registrar.hold(", "Services.read_")
+"""Calls that are only made when they must be denied: they end the agent, wait, or do not filter."""

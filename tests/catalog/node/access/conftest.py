@@ -9,14 +9,14 @@ from uuid import uuid4
 
 import pytest
 
-from catalog import Agent, AgentConfig, open_catalog
+from catalog import Catalog
 from catalog.config.access import AccessConfig
-from catalog.features.acl.requests import ChangeAccess
-from catalog.features.acl.tables import AccessTables, SetPolicy, SetToken
+from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import Policy, Token
 from quorum import Config
 
 ROOT = "root"
+QUICK = Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0)
 
 
 @pytest.fixture
@@ -26,37 +26,27 @@ def acl() -> AccessConfig:
 
 
 @pytest.fixture
-async def agent(acl, eventually, added_features):
-    """A server that leads, and has its management token."""
-    config = AgentConfig(
-        "n1",
-        server=True,
-        bind="127.0.0.1:0",
-        bootstrap_expect=1,
-        raft=Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0),
-        acl=acl,
-    )
-    async with open_catalog(config, *added_features) as agent:
-        await agent.wait_leader()
-        if acl.enabled and acl.initial_management:
+async def agent(acl, agents):
+    """A server that leads."""
+    agent = await agents.start("n1", server=True, bootstrap_expect=1, raft=QUICK, acl=acl)
+    await agent.wait_leader()
+    return agent
 
-            async def has_token() -> bool:
-                table = AccessTables(agent.node.server.db)
-                return table.by_secret(ROOT) is not None
 
-            await eventually(has_token)
-        yield agent
+async def create(catalog: Catalog, rules: object, secret: str = "", **settings: Any) -> Token:
+    """Create a token with the rules given as JSON."""
+    policy = Policy(str(uuid4()), f"p-{uuid4()}", json.dumps(rules))
+    token = Token(str(uuid4()), secret or str(uuid4()), policies=[policy.id], **settings)
+    await catalog.with_token(ROOT).do(Tokens.set_policy, policy)
+    await catalog.with_token(ROOT).do(Tokens.set_token, token)
+    return token
 
 
 @pytest.fixture
 def make_token() -> Callable[..., Awaitable[str]]:
-    """Create a token with the rules given as JSON; return its secret."""
+    """Create a token as `create` does; return its secret."""
 
-    async def make_token(agent: Agent, rules: dict[str, object], **settings: Any) -> str:
-        policy = Policy(str(uuid4()), f"p-{uuid4()}", json.dumps(rules))
-        token = Token(str(uuid4()), str(uuid4()), policies=[policy.id], **settings)
-        for command in (SetPolicy(policy), SetToken(token)):
-            assert (await agent.ask(ChangeAccess(command, acl_token=ROOT))).ok
-        return token.secret
+    async def make_token(agent: Catalog, rules: dict[str, object], **settings: Any) -> str:
+        return (await create(agent, rules, **settings)).secret
 
     return make_token

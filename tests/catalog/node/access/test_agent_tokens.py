@@ -2,9 +2,9 @@
 
 import trio
 
-from catalog import AccessConfig
-from catalog.features.acl import AgentToken, SetAgentToken
-from catalog.node.access.agent_tokens import AgentTokens
+from catalog.config.access import AccessConfig
+from catalog.needs import UNRESTRICTED
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 
 PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS
 
@@ -16,7 +16,7 @@ async def test_tokens_that_are_set_together_are_all_saved(tmp_path):
     for secret in "abcde":
         async with trio.open_nursery() as nursery:
             for purpose in PURPOSES:
-                nursery.start_soon(tokens.set, SetAgentToken(purpose, secret))
+                nursery.start_soon(tokens.set, UNRESTRICTED, purpose, secret)
 
         restarted = AgentTokens(config, tmp_path, server=False)
         assert [restarted.get(one) for one in PURPOSES] == [secret] * 3

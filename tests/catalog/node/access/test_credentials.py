@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from catalog import HttpCheck, Service
-from catalog.features.local.requests import LocalChecks, LocalService, LocalServices
+from catalog.node.local.registrar import Registrar
+from catalog.node.lookups import Lookups
 from catalog.registry.services.checks import ScriptCheck
 from catalog.registry.services.credentials import public_check, public_url
-from catalog.features.services.queries import Lookup
-from tests.catalog.features.acl.conftest import ROOT
+from tests.catalog.node.access.conftest import ROOT
 
 SECRET = "hunter2"
 CHECK = HttpCheck(
@@ -27,17 +27,18 @@ async def test_a_reader_of_a_service_sees_no_credentials(agent, make_token, even
     await root.register(WEB)
 
     async def has_failed():
-        return "GET http" in repr(await reader.ask(LocalChecks()))
+        return "GET http" in repr(await reader.call(Registrar.checks))
 
     await eventually(has_failed)
-    reads = Lookup("web", healthy=False), LocalServices(), LocalChecks()
-    assert [read for read in reads if SECRET in repr(await reader.ask(read))] == []
+    assert SECRET not in repr(await reader.call(Lookups.lookup, "web", healthy=False))
+    for read in (Registrar.services, Registrar.checks):
+        assert SECRET not in repr(await reader.call(read))
     assert SECRET not in caplog.text
-    assert await root.ask(LocalService("web")) == WEB
+    assert await root.call(Registrar.service, "web") == WEB
 
-    shown = await reader.ask(LocalService("web"))
+    shown = await reader.call(Registrar.service, "web")
     with pytest.raises(trio.TooSlowError), trio.fail_after(0.05):
-        await reader.ask(LocalService("web", unlike=shown))
+        await reader.call(Registrar.service, "web", unlike=shown)
 
 
 def test_only_the_user_and_the_password_of_a_url_are_removed():

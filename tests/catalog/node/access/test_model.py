@@ -1,4 +1,4 @@
-"""Random tokens send every request by the server port; a simple model judges them.
+"""Random tokens make every call through the agent's port; a simple model judges them.
 
 A request is denied exactly if the model says so. Denied requests change nothing, and no response
 has data that the model hides. `ACCESS_TOKENS=100 pytest ...` tries more tokens.
@@ -10,40 +10,32 @@ import base64
 import json
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from random import Random
-from typing import Any, ClassVar
+from typing import Any, ClassVar, get_args
 from uuid import uuid4
 
 import pytest
 from attrs import asdict, define, evolve
 
 from catalog import AccessConfig, Agent, Catalog, CatalogError, PermissionDenied, connect
-from catalog.cluster.operator import GetAutopilotConfig
-from catalog.features.acl.requests import (
-    Bootstrap,
-    ChangeAccess,
-    Policies,
-    Roles,
-    Tokens,
-)
-from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
-from catalog.registry.access.values import AccessRole, Identity, Policy, Token
-from catalog.features.kv.queries import Items
+from catalog.errors import Refused
+from catalog.node.access.server import AccessServer
 from catalog.node.local.registrar import Registrar
-from catalog.features.local.requests import Hold, LocalChecks, LocalServices
-from catalog.features.services.commands import DeregisterNode
-from catalog.features.services.queries import GetNode
-from catalog.features.sessions.table import Sessions
-from catalog.store.query import Reply
-from catalog.registry.transactions import Batch, Transaction
-from catalog.store.write import Write
-from catalog.store.write_groups import Writes
-from catalog.watch.requests import WatchMany
-from quorum.machine.session_requests import command_request
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import AccessRole, Identity, Policy, Token
+from catalog.registry.calls import Reply
+from catalog.registry.coordinates import Coordinates
+from catalog.registry.keys.part import Keys
+from catalog.registry.services.part import Services
+from catalog.registry.sessions.part import Sessions
+from catalog.registry.settings import Settings
+from catalog.registry.steps import Step
+from catalog.registry.transactions import Transactions
 from tests.catalog.conftest import Agents
-from tests.catalog.features.acl import cases
-from tests.catalog.standard import REQUESTS
-from tests.catalog.stores import COMMANDS
+from tests.catalog.node.access import cases
+from tests.catalog.node.access.cases import Case, case
+from tests.catalog.node.access.conftest import QUICK
 
 TOKENS = int(os.environ.get("ACCESS_TOKENS", "2"))
 LEVELS = ("deny", "write", "read")
@@ -61,7 +53,7 @@ class Model:
 
     def permits(self, needs: str) -> bool:
         """See `cases` for the notation."""
-        if needs == cases.OPEN or not self.exists:
+        if needs in (cases.OPEN, cases.NOBODY) or not self.exists:
             return needs == cases.OPEN
         return all(any(self.has(*x.split(":")) for x in one.split("|")) for one in needs.split())
 
@@ -107,76 +99,75 @@ async def random_token(root: Catalog, model: Model, random: Random) -> str:
             ]
     role = AccessRole(str(uuid4()), uuid4().hex, "", [one.id for one in policies[1:]], identities)
     token = Token(str(uuid4()), str(uuid4()), policies=[policies[0].id], roles=[role.id])
-    commands: list[Any] = [*map(SetPolicy, policies), SetRole(role), SetToken(token)]
-    for command in commands:
-        assert (await root.ask(ChangeAccess(command))).ok
+    for policy in policies:
+        await root.do(Tokens.set_policy, policy)
+    await root.do(Tokens.set_role, role)
+    await root.do(Tokens.set_token, token)
     return token.secret
 
 
-def cases_of(table: Any) -> Iterator[tuple[Any, str]]:
-    """Yield each request of a module like `cases`, with the permissions that it needs."""
+def cases_of(table: Any) -> Iterator[tuple[Case, str]]:
+    """Yield each call of a module like `cases`, with the permissions that it needs."""
     for needs, steps in table.STEPS.items():
         for step in steps:
-            yield Write(Transaction([step])), needs
+            yield case(Transactions.read if step.reads_only else Transactions.apply, (step,)), needs
             if not step.reads_only:
-                yield Write(step), needs
-    yield from ((one, needs) for needs, some in table.REQUESTS.items() for one in some)
+                yield cases.command_of(step), needs
+    yield from ((one, needs) for needs, some in table.CALLS.items() for one in some)
 
 
-def groups_of(table: Any) -> Iterator[tuple[Writes, str]]:
-    """Yield a group with one command for each set of permissions. Its session does not exist."""
-    for needs, steps in table.STEPS.items():
-        for step in [one for one in steps if not one.reads_only][:1]:
-            yield Writes((Write(step).entry,), (command_request(1, 1, 1, b""),)), needs
+async def outcome_of(one: Case, catalog: Any) -> tuple[bool, str]:
+    """Return whether a call was denied, and the response."""
+    try:
+        found = await one.send(catalog)
+    except (CatalogError, Refused, ValueError) as error:
+        return isinstance(error, PermissionDenied), str(error)
+    return False, repr(asdict(Reply(found, 0)))  # `repr` alone leaves out secrets
 
 
 @define
 class World:
     """A server with the data of `cases`, and a client of its port."""
 
-    CASES: ClassVar = [*cases_of(cases), *groups_of(cases)]
+    CASES: ClassVar = [*cases_of(cases)]
     DATA: ClassVar = cases.DATA
     MARKS: ClassVar = cases.MARKS
     DISRUPTIVE: ClassVar[tuple[str, ...]] = cases.DISRUPTIVE
-    UNREPEATABLE: ClassVar[tuple[str, ...]] = cases.UNREPEATABLE
 
     agent: Agent
     port: Catalog
 
     async def fill(self) -> None:
         root = self.agent.with_token("root")
-        await root.ask(Write(Batch([DeregisterNode("node-x"), *self.DATA])))
+        with suppress(Refused):
+            await root.do(Services.deregister_node, "node-x")
+        for step in self.DATA:
+            with suppress(Refused):  # the key may be in its lock delay
+                await cases.command_of(step).send(root)
+        await root.do(Coordinates.update, (cases.PLACE,))
         await root.register(cases.LOCAL)
 
     async def state(self) -> list[object]:
+        reads = [case(Keys.items), case(Services.node, "node-x"), case(Sessions.all)]
+        reads += map(case, (Tokens.tokens, Tokens.policies, Tokens.roles, Settings.autopilot))
+        reads += map(case, (Registrar.checks, Registrar.services))
         root = self.agent.with_token("root")
-        await self.agent.node.part(Registrar).anti_entropy.flush()
-        reads: list[Any] = [Items(), GetNode("node-x"), Sessions(), Tokens()]
-        reads += [Policies(), Roles(), GetAutopilotConfig(), LocalChecks(), LocalServices()]
-        return [getattr(found := await root.ask(one), "value", found) for one in reads]
+        return [getattr(found := await one.send(root), "value", found) for one in reads]
 
-    async def send(self, case: Any, secret: str) -> tuple[bool, str]:
-        """Return whether a request was denied, and the response."""
-        if isinstance(case, WatchMany):  # a server refuses the same poll twice
-            case = evolve(case, id=uuid4().hex)
-        try:
-            found = await self.port.ask(evolve(case, acl_token=secret))
-        except (CatalogError, ValueError) as error:
-            return isinstance(error, PermissionDenied), str(error)
-        text = repr(asdict(Reply(found, 0)))  # `repr` alone leaves out secrets
-        return "Permission denied" in text, text
+    async def send(self, one: Any, secret: str) -> tuple[bool, str]:
+        """Return whether a call was denied, and the response."""
+        return await outcome_of(one, self.port.with_token(secret))
 
     async def judge(self, model: Model, secret: str) -> list[str]:
         """Return the differences from the model."""
         await self.fill()
         found, before = [], await self.state()
         for permitted in (False, True):
-            for case, needs in self.CASES:
-                name = str(case)
-                expected = model.permits(needs) and not name.startswith(self.UNREPEATABLE)
+            for one, needs in self.CASES:
+                name, expected = str(one), model.permits(needs)
                 if expected != permitted or (permitted and name.startswith(self.DISRUPTIVE)):
                     continue
-                denied, text = await self.send(case, secret)
+                denied, text = await self.send(one, secret)
                 if denied == permitted:
                     found.append(f"{name} needs {needs!r}, permitted: {permitted}: {text[:200]}")
                 # As in Consul, a denial names the missing permission.
@@ -200,7 +191,7 @@ class World:
 
 
 def leaks(marks: dict[str, str], model: Model, request: str, response: str) -> Iterator[str]:
-    has_rules = request.startswith(("ResolveToken", "Policies", "Roles", "GET acl/"))
+    has_rules = request.startswith(("Tokens.", "GET acl/"))
     for mark, needs in marks.items():
         if has_rules and needs != "acl:write":
             continue  # rules contain names
@@ -209,16 +200,22 @@ def leaks(marks: dict[str, str], model: Model, request: str, response: str) -> I
             yield f"{request} shows {mark} without {needs!r}"
 
 
-async def start(agents: Agents, default: str) -> Agent:
+async def start(agents: Agents, default: str, **settings: Any) -> Agent:
     """Start a server with this default policy, and with what the cases expect to find."""
     acl = AccessConfig(enabled=True, default_policy=default, agent="root", gossip_services=["*"])
     agent = await agents.start(
-        "n1", server=True, bootstrap_expect=1, acl=acl, bind_wan="127.0.0.1:0"
+        "n1",
+        server=True,
+        bootstrap_expect=1,
+        raft=QUICK,
+        acl=acl,
+        bind_wan="127.0.0.1:0",
+        **settings,
     )
-    root = agent.with_token((await agent.ask(Bootstrap("root"))).secret)
+    root = agent.with_token((await agent.call(AccessServer.bootstrap, "root")).secret)
     await root.register(evolve(cases.LOCAL, id="by-gossip", checks=(), replication="gossip"))
-    await root.ask(ChangeAccess(SetPolicy(Policy(cases.OTHER, "kept"))))
-    await root.ask(ChangeAccess(SetRole(AccessRole(cases.OTHER, "kept"))))
+    await root.do(Tokens.set_policy, Policy(cases.OTHER, "kept"))
+    await root.do(Tokens.set_role, AccessRole(cases.OTHER, "kept"))
     return agent
 
 
@@ -232,8 +229,5 @@ async def test_all_requests_agree_with_the_model(agents, default):
 
 
 def test_there_is_a_case_for_each_request_and_command():
-    """A new one must be added to `cases`."""
-    every = [case for case, _ in World.CASES]
-    endless = {Hold}  # see test_outages.py
-    assert set(REQUESTS) - endless == {type(one) for one in every}
-    assert set(COMMANDS) == {type(one) for some in cases.STEPS.values() for one in some}
+    """A new step must be added to `cases`; test_anonymous.py demands the same of new methods."""
+    assert set(get_args(Step)) == {type(one) for some in cases.STEPS.values() for one in some}

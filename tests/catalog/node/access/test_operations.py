@@ -1,9 +1,10 @@
-"""Access control over time and across agents: revocation, forwarding, restarts, the audit log."""
+"""Access control over time and across agents: revocation, restarts, data centres, the audit log."""
 
 from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from pathlib import Path
 from uuid import uuid4
 
@@ -13,53 +14,38 @@ from attrs import evolve
 
 import rumor
 from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, connect
-from catalog.cluster.operator import Health
-from catalog.members import InspectAgent
-from catalog.registry.access.audit import open_audit
-from catalog.features.acl.requests import (
-    AgentToken,
-    Bootstrap,
-    ChangeAccess,
-    ResolveToken,
-    SetAgentToken,
-    Tokens,
-)
-from catalog.features.acl.server import AccessServer
-from catalog.features.acl.tables import DeletePolicy, SetPolicy, SetToken
-from catalog.registry.access.values import Policy, Token
-from catalog.features.kv.queries import Get
-from catalog.features.services.queries import GetNode
-from catalog.rpc.request import Consistency
-from catalog.store.write import encode
-from catalog.wan.requests import Datacenters, JoinWan
-from tests.catalog.stores import decode
+from catalog.cluster.operator import Operator
+from catalog.cluster.status import AgentStatus
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog.node.access.server import AccessServer
+from catalog.node.lookups import Lookups
+from catalog.registry.access.audit import Request, open_audit
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import Token
+from catalog.registry.keys.part import Keys
+from catalog.wan.route import Wan
+from tests.catalog.node.access.conftest import QUICK, ROOT, create
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
 
 
-async def revoke(agent, secret: str) -> None:
-    """Delete a token's policy."""
-    (policy,) = (await agent.ask(ResolveToken(acl_token=secret))).policies
-    await agent.ask(ChangeAccess(DeletePolicy(policy.id), acl_token="root"))
-
-
-@pytest.mark.parametrize("multiplexed", [True, False])
-async def test_a_subscription_gets_nothing_after_a_revocation(agent, make_token, multiplexed):
-    """Its request was permitted when it arrived."""
-    secret = await make_token(agent, READ_A)
-    async with connect(agent.address, token=secret) as client:
-        user = client if multiplexed else agent.with_token(secret)
+@pytest.mark.parametrize("remote", [True, False])
+async def test_a_subscription_gets_nothing_after_a_revocation(agent, remote):
+    """Its call was permitted when it arrived."""
+    token = await create(agent, READ_A)
+    async with connect(agent.address, token=token.secret) as client:
+        user = client if remote else agent.with_token(token.secret)
         async with user.subscribe_keys("a/") as keys:
             await anext(keys)
             await trio.sleep(0.05)
-            await revoke(agent, secret)
-            await agent.with_token("root").put("a/1", b"")
+            await agent.with_token(ROOT).do(Tokens.delete_policy, token.policies[0])
+            await agent.with_token(ROOT).put("a/1", b"")
             with pytest.raises(PermissionDenied):
                 await anext(keys)
 
 
 async def test_a_denied_subscription_does_not_disturb_the_others(agent, make_token):
-    """They share one request."""
+    """They share one client."""
     async with (
         connect(agent.address, token=await make_token(agent, READ_A)) as client,
         client.subscribe_keys("a/") as permitted,
@@ -72,14 +58,13 @@ async def test_a_denied_subscription_does_not_disturb_the_others(agent, make_tok
 
 async def test_a_client_agent_sees_new_tokens_and_permissions_at_once(agent, agents, acl):
     """It remembers neither an unknown token nor a denial."""
-    client = await agents.start("c1", join=[agent.address], acl=acl)
+    client = (await agents.start("c1", join=[agent.address], acl=acl)).with_token("new")
     token = Token(str(uuid4()), "new")
     for error, policies in ((TokenNotFound, []), (PermissionDenied, ["global-management"])):
         with pytest.raises(error):
-            await client.ask(InspectAgent(acl_token="new"))
-        change = SetToken(evolve(token, policies=policies))
-        await agent.ask(ChangeAccess(change, acl_token="root"))
-    await client.ask(InspectAgent(acl_token="new"))
+            await client.call(AgentStatus.inspect)
+        await agent.with_token(ROOT).do(Tokens.set_token, evolve(token, policies=policies))
+    await client.call(AgentStatus.inspect)
 
 
 async def test_the_agents_token_survives_a_restart(agent, agents, acl, tmp_path, eventually):
@@ -87,36 +72,40 @@ async def test_the_agents_token_survives_a_restart(agent, agents, acl, tmp_path,
     settings = {"join": [agent.address], "acl": acl, "data_dir": tmp_path / "c1"}
     client = await agents.start("c1", **settings)
     await eventually(lambda: has_node(agent, "c1"))
-    await client.with_token("root").register(Service("web"))
+    await client.with_token(ROOT).register(Service("web"))
     with pytest.raises(Exception, match="anonymous token lacks permission 'node:write'"):
-        await client.with_token("root").deregister("web")
-    await client.ask(SetAgentToken(AgentToken.AGENT, "root", acl_token="root"))
+        await client.with_token(ROOT).deregister("web")
+    await client.with_token(ROOT).call(AgentTokens.set, AgentToken.AGENT, ROOT)
     await agents.crash("c1")
 
     client = await agents.start("c1", bind=client.address, **settings)
-    await client.with_token("root").register(Service("web"))
-    await client.with_token("root").deregister("web")
-    assert () == (await agent.with_token("root").lookup("web", healthy=False)).instances
+    await client.with_token(ROOT).register(Service("web"))
+    await client.with_token(ROOT).deregister("web")
+    assert () == (await agent.with_token(ROOT).lookup("web", healthy=False)).instances
     assert 0o600 == (tmp_path / "c1" / "tokens.json").stat().st_mode & 0o777
 
 
 async def has_node(agent, name: str) -> bool:
     try:
-        return (await agent.ask(GetNode(name, acl_token="root"))).value is not None
+        return (await agent.with_token(ROOT).call(Lookups.node, name)).value is not None
     except TokenNotFound:
         return False
 
 
 async def test_a_bootstrap_is_reset_by_a_file_of_the_leader(agents, tmp_path):
-    """The reset works once, and only with the right index."""
-    server = await agents.start_server("s1", bootstrap_expect=1, acl=AccessConfig(enabled=True))
+    """The reset works once, and only with the right index. Any agent passes the call on."""
+    acl = AccessConfig(enabled=True)
+    server = await agents.start_server("s1", bootstrap_expect=1, raft=QUICK, acl=acl)
+    client = await agents.start("c1", join=[server.address], acl=acl)
     file = tmp_path / "s1" / "acl-bootstrap-reset"
-    await server.ask(Bootstrap())
+    with pytest.raises(TokenNotFound, match="must be bootstrapped"):
+        await client.with_token("x").keys()
+    await server.call(AccessServer.bootstrap)
     file.write_text("999")
     with pytest.raises(PermissionDenied) as refused:
-        await server.ask(Bootstrap())
+        await client.call(AccessServer.bootstrap)
     file.write_text(re.findall(r"\d+", str(refused.value))[0])
-    await server.ask(Tokens(acl_token=(await server.ask(Bootstrap())).secret))
+    await server.with_token((await client.call(AccessServer.bootstrap)).secret).read(Tokens.tokens)
     assert not file.exists()
 
 
@@ -128,53 +117,80 @@ async def test_the_health_of_servers_can_be_read_without_a_leader(agents, acl, e
     follower = first if leader == "s2" else second
     await eventually(lambda: has_node(follower, leader))
     await agents.crash(leader)
-    assert (await follower.ask(Health(Consistency.STALE, acl_token="root"))).servers
+    assert (await follower.with_token(ROOT).call(Operator.health, stale=True)).servers
 
 
 @pytest.mark.long
-async def test_another_data_centre_uses_the_primarys_tokens(agents, acl, make_token, eventually):
-    """Local tokens are excluded."""
+async def test_another_data_centre_uses_the_primarys_tokens(agents, acl, eventually):
+    """Local tokens are excluded. Its copy has no secrets, and outlives the primary one."""
     acl = evolve(acl, primary_datacenter="dc1")
-    wan = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local(), "acl": acl}
+    wan = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local(), "acl": acl, "raft": QUICK}
     here = await agents.start_server("s1", bootstrap_expect=1, **wan)
-    await eventually(lambda: has_node(here, "s1"))
     there = await agents.start_server("s2", bootstrap_expect=1, datacenter="dc2", **wan)
-    await here.ask(JoinWan((there.address_wan,), acl_token="root"))
+    await here.with_token(ROOT).call(Wan.join, (there.address_wan,))
 
     async def joined() -> bool:
-        return all([len(await one.ask(Datacenters())) == 2 for one in (here, there)])
+        return all([len(await one.call(Wan.datacenters)) == 2 for one in (here, there)])
+
+    async def knows(token: Token) -> bool:
+        with suppress(TokenNotFound):
+            return bool(await there.with_token(token.secret).read(Tokens.resolve))
+        return False
 
     await eventually(joined)
-    remote = here.at("dc2").with_token(await make_token(there, READ_A))
+    local, ended = await create(here, READ_A, local=True), await create(here, READ_A)
+    await eventually(lambda: knows(ended))
+    await there.with_token(ROOT).do(Tokens.delete_token, ended.accessor)
+    token = await create(there, READ_A)
+    with pytest.raises(PermissionDenied, match="local tokens exist only in dc1"):
+        await create(there, READ_A, local=True)
+    await eventually(lambda: knows(token))
+    remote = here.at("dc2").with_token(token.secret)
     assert await remote.get("a/1") is None
     with pytest.raises(PermissionDenied, match="key:read"):
         await remote.get("b")
-    with pytest.raises(TokenNotFound):
-        await there.with_token(await make_token(here, READ_A, local=True)).get("a/1")
+    assert ROOT in {
+        one.secret for one in (await anext(there.with_token(ROOT).watch(Tokens.tokens))).value
+    }
 
-
-async def test_the_audit_log_says_who_asked_for_what(agents, acl, make_token, eventually, tmp_path):
-    """A line has the whole path of a forwarded request, but no secrets or values."""
-    logs = [evolve(acl, audit_log=tmp_path / name) for name in ("s1.log", "c1.log")]
-    server = await agents.start_server("s1", bootstrap_expect=1, acl=logs[0])
-    await eventually(lambda: has_node(server, "s1"))
-    client = await agents.start("c1", join=[server.address], acl=logs[1])
-    secret = await make_token(server, READ_A)
-    async with connect(client.address, token=secret) as user:
-        accessor = (await user.ask(ResolveToken())).token.accessor
-        await user.get("a/1")
-        with pytest.raises(PermissionDenied):
-            await user.put("a/1", b"precious")
     await agents.crash("s1")
+    assert [await knows(one) for one in (token, local, ended)] == [True, False, False]
+    copied = await there.node.server.servers.read(Tokens.tokens)
+    assert {"<hidden>", "anonymous"} == {one.secret for one in copied.value}
 
-    text = (tmp_path / "s1.log").read_text()
-    lines = [one for one in map(json.loads, text.splitlines()) if one["about"] == {"key": "a/1"}]
-    assert [("Get", "allowed"), ("PutKey", "denied")] == [
-        (one["request"], one["decision"]) for one in lines
-    ]
-    assert (accessor, ["127.0.0.1"] * 2) == (lines[1]["accessor"], lines[1]["from"])
-    assert 'denied by key_prefix "a/"' in lines[1]["reasons"][0]
-    assert not re.search(f"{secret}|precious|root", text)
+
+async def test_the_audit_log_says_who_asked_for_what(agents, acl, tmp_path):
+    """The server logs the calls of the class, and the agent its own. No secrets or values."""
+    logs = [evolve(acl, audit_log=tmp_path / name) for name in ("s1.log", "c1.log")]
+    server = await agents.start_server("s1", bootstrap_expect=1, raft=QUICK, acl=logs[0])
+    client = await agents.start("c1", join=[server.address], acl=logs[1])
+    token = await create(server, READ_A)
+    async with connect(client.address, token=token.secret) as user:
+        await user.read(Keys.get, "a/1")
+        for call in (
+            lambda: user.put("a/1", b"precious"),
+            lambda: user.register(Service("web")),
+            lambda: user.backup(tmp_path / "backup"),
+        ):
+            with pytest.raises(PermissionDenied):
+                await call()
+    for name in ("c1", "s1"):
+        await agents.crash(name)
+
+    texts = [one.audit_log.read_text() for one in logs]
+    at_server, at_agent = (
+        [one for one in map(json.loads, text.splitlines()) if one["accessor"] == token.accessor]
+        for text in texts
+    )
+    assert [
+        ("Keys.get", "allowed", {"key": "a/1"}),
+        ("Keys.put", "denied", {"key": "a/1"}),
+        ("backup or management", "denied", {}),
+        ("Registrar.register", "denied", {"name": "web"}),
+    ] == [(one["request"], one["decision"], one["about"]) for one in at_server + at_agent]
+    assert all(["127.0.0.1"] == one["from"] for one in at_server + at_agent)
+    assert 'denied by key_prefix "a/"' in at_server[1]["reasons"][0]
+    assert not re.search(f"{token.secret}|precious|root", "".join(texts))
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="macOS has no /dev/full")
@@ -184,17 +200,9 @@ def test_the_audit_log_is_rotated_and_reports_a_failure_once(acl, tmp_path, capl
     for path in (tmp_path / "log", "/dev/full"):
         with open_audit(evolve(small, audit_log=path)) as audit:
             for _ in range(100):
-                audit.write(Get("a"), None, (), "denied")
+                audit.write(Request("Keys.get", {"key": "a"}), None, "denied", ())
     assert ["log", "log.1", "log.2"] == sorted(one.name for one in tmp_path.iterdir())
     assert 1 == caplog.text.count("the audit log cannot be written")
-
-
-def test_replicas_do_not_parse_a_policy(monkeypatch):
-    """One with another version of the parser would get another state."""
-    command = SetPolicy(Policy(str(uuid4()), "p", 'operator = "read"'))
-    monkeypatch.delattr("catalog.registry.access.values.parse_rules")
-    assert command.policy.rules
-    assert command == decode(encode(command))
 
 
 async def test_a_slow_command_is_logged_without_its_secret(agent, make_token, monkeypatch, caplog):
@@ -205,18 +213,9 @@ async def test_a_slow_command_is_logged_without_its_secret(agent, make_token, mo
     assert secret not in repr([vars(record) for record in caplog.records])
 
 
-async def test_the_configured_management_token_works_from_the_start(agents, acl, monkeypatch):
-    """A request may arrive after the election, and before the leader has created the token."""
-    run = AccessServer.run
-
-    async def late(self: AccessServer) -> None:
-        await elected.wait()
-        await trio.sleep(0.1)
-        await run(self)
-
-    elected = trio.Event()
-    monkeypatch.setattr(AccessServer, "run", late)
-    server = await agents.start("s1", server=True, bootstrap_expect=1, acl=acl)
-    await server.wait_leader()
-    elected.set()
-    await server.ask(Tokens(acl_token="root"))
+async def test_a_resolver_does_not_show_secrets(agent, make_token):
+    """Error reporters print the local variables of a traceback."""
+    secret = await make_token(agent, READ_A)
+    await agent.node.access.caller(secret)
+    known = agent.node.access._known
+    assert secret not in repr([known, *known._watched.values(), known._servers.with_token(secret)])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from math import inf
 from unittest.mock import AsyncMock
 from uuid import uuid4
@@ -11,20 +10,20 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck
-from catalog.api import ScopedCatalog
+from catalog import AccessConfig, PermissionDenied, Service, Status, TtlCheck
+from catalog.cluster.status import AgentStatus
 from catalog.errors import TokenNotFound, Unavailable
-from catalog.features.acl import resolver, server
-from catalog.node.access.control import AccessControl
-from catalog.features.acl.requests import AgentToken, ChangeAccess, ResolveToken, SetAgentToken
-from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
-from catalog.registry.access.values import Policy, Token
+from catalog.node.access import known_tokens
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog.node.access.server import AccessServer
 from catalog.node.local.registrar import Registrar
 from catalog.node.local.registrations import LocalState
-from catalog.features.local.requests import Deregister, Hold, LocalServices, Register
-from catalog.node.local.tokens import TokenWriter
-from catalog.store.replica import StoreReplica
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import Token
+from catalog.servers.servers import Servers
 from catalog.testing import open_cluster
+from quorum import Stopped
+from tests.catalog.node.access import conftest
 
 ROOT, AGENT = "root", "agent"
 WRITE_WEB = {"service": {"web": {"policy": "write"}}}
@@ -42,13 +41,13 @@ def acl() -> AccessConfig:
 
 
 @pytest.fixture
-async def cluster(acl, autojump_clock, added_features):
+async def cluster(acl, autojump_clock):
     """A server, and a client agent whose own token may write nodes, but no services."""
 
     def configure(config):
         return evolve(config, acl=evolve(acl, agent=ROOT if config.server else AGENT))
 
-    async with open_cluster(*STANDARD, *added_features, servers=1, configure=configure) as cluster:
+    async with open_cluster(servers=1, configure=configure) as cluster:
         await trio.sleep(2)
         await create(cluster, OWN_NODE, AGENT)
         yield cluster
@@ -56,21 +55,17 @@ async def cluster(acl, autojump_clock, added_features):
 
 def user(cluster, node: str, secret: str):
     """Return the catalog of a node for the holder of a token."""
-    return ScopedCatalog(cluster.nodes[node].with_token(secret))
+    return cluster.nodes[node].with_token(secret)
 
 
 async def create(cluster, rules, secret: str, expires: float | None = None) -> Token:
     """Create a token with these rules."""
-    policy = Policy(str(uuid4()), f"for-{secret}", json.dumps(rules))
-    token = Token(str(uuid4()), secret, policies=[policy.id], expires=expires)
-    for command in (SetPolicy(policy), SetToken(token)):
-        assert (await user(cluster, "s1", ROOT).ask(ChangeAccess(command))).ok
-    return token
+    return await conftest.create(cluster.nodes["s1"], rules, secret, expires=expires)
 
 
 async def delete(cluster, token: Token) -> None:
     """Delete a token."""
-    assert (await user(cluster, "s1", ROOT).ask(ChangeAccess(DeleteToken(token.accessor)))).ok
+    await user(cluster, "s1", ROOT).do(Tokens.delete_token, token.accessor)
 
 
 async def is_healthy(cluster) -> bool:
@@ -99,8 +94,8 @@ async def test_the_token_of_the_agent_may_end_too(cluster, autojump_clock):
     await create(cluster, WRITE_WEB | READ_NODES, "web")
     web = user(cluster, "c1", "web")
     await web.register(Service("web"))
-    await delete(cluster, (await user(cluster, "s1", AGENT).ask(ResolveToken())).token)
-    cluster.nodes["c1"].part(Registrar).anti_entropy.compare_soon()
+    await delete(cluster, (await user(cluster, "s1", AGENT).read(Tokens.inspect)).token)
+    cluster.nodes["c1"].node.registrar.anti_entropy.compare_soon()
     await trio.sleep(5)
     await web.deregister("web")
     assert not await is_healthy(cluster)
@@ -111,7 +106,7 @@ async def test_a_deleted_token_registers_nothing_new(cluster, autojump_clock):
     token = await create(cluster, WRITE_WEB, "old")
     await user(cluster, "c1", ROOT).register(Service("web"))
     await user(cluster, "c1", ROOT).drain("web")
-    await user(cluster, "c1", "old").ask(LocalServices())
+    await user(cluster, "c1", "old").call(Registrar.services)
     await delete(cluster, token)
     with pytest.raises(TokenNotFound):
         await user(cluster, "c1", "old").register(Service("web", port=1))
@@ -123,15 +118,15 @@ async def test_a_deleted_token_registers_nothing_after_a_failed_write(
     autojump_clock, cluster, monkeypatch
 ):
     """The agent keeps the registration, but never writes it with its own, stronger token."""
-    await cluster.nodes["c1"].part(AccessControl).tokens.set(SetAgentToken(AgentToken.AGENT, ROOT))
+    await user(cluster, "c1", ROOT).call(AgentTokens.set, AgentToken.AGENT, ROOT)
     token = await create(cluster, WRITE_WEB, "old")
-    await user(cluster, "c1", "old").ask(LocalServices())
+    await user(cluster, "c1", "old").call(Registrar.services)
     await delete(cluster, token)
     with monkeypatch.context() as patch:
-        patch.setattr(TokenWriter, "write", AsyncMock(side_effect=Unavailable("no server")))
+        patch.setattr(Servers, "do", AsyncMock(side_effect=Unavailable("no server")))
         with pytest.raises(Unavailable):
             await user(cluster, "c1", "old").register(Service("web"))
-    cluster.nodes["c1"].part(Registrar).anti_entropy.compare_soon()
+    cluster.nodes["c1"].node.registrar.anti_entropy.compare_soon()
     await trio.sleep(10)
     assert not await is_healthy(cluster)
 
@@ -140,7 +135,7 @@ async def test_an_agent_remembers_what_the_servers_have_accepted(autojump_clock,
     """So it may write that service with its own token also after a restart."""
     await create(cluster, WRITE_WEB, "web")
     await user(cluster, "c1", "web").register(Service("web"), keep=True)
-    local = cluster.nodes["c1"].part(Registrar).local
+    local = cluster.nodes["c1"].node.registrar.local
     restarted = LocalState(local.node)
     restarted.restore(local.saved(), {}, now=0.0)
     assert restarted.registrations["web"].accepted
@@ -163,30 +158,30 @@ async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
     cluster, monkeypatch, idle, autojump_clock
 ):
     """It asks first, or it has noticed the deletion in the background."""
-    monkeypatch.setattr(resolver, "IDLE_SECONDS", idle)
-    monkeypatch.setattr(resolver, "KNOWN_SECONDS", 4.0)
+    monkeypatch.setattr(known_tokens, "IDLE_SECONDS", idle)
     token = await create(cluster, WRITE_WEB, "old")
-    await user(cluster, "c1", "old").ask(LocalServices())
+    await user(cluster, "c1", "old").call(Registrar.services)
+    await trio.sleep(3)
     await delete(cluster, token)
-    await trio.sleep(5)
+    await trio.sleep(1)
     with pytest.raises(TokenNotFound):
-        await user(cluster, "c1", "old").ask(LocalServices())
+        await user(cluster, "c1", "old").call(Registrar.services)
 
 
-@pytest.mark.parametrize("pushed", [False, True], ids=["polled", "pushed"])
 @pytest.mark.parametrize("end", ["deleted", "expired", "expired but not yet deleted"])
 async def test_a_stream_from_a_server_ends_with_its_token(
-    cluster, autojump_clock, monkeypatch, end, pushed
+    cluster, autojump_clock, monkeypatch, end
 ):
-    """The client agent still has the token in its cache, so the server has to notice the end."""
-    monkeypatch.setattr(resolver, "time", trio.current_time)
-    monkeypatch.setattr(server, "time", trio.current_time if end == "expired" else lambda: 0.0)
+    """No change arrives after the end."""
+    if end == "expired but not yet deleted":
+        monkeypatch.setattr(AccessServer, "_delete_expired", AsyncMock(side_effect=Stopped("a test")))
+        await cluster.crash("s1")
+        await cluster.start("s1")
+        await trio.sleep(5)
     rules = READ_NODES | {"service": {"db": {"policy": "read"}}}
-    expires = None if end == "deleted" else trio.current_time() + 1
+    expires = None if end == "deleted" else cluster.nodes["s1"].node.wall_clock() + 1
     token, root = await create(cluster, rules, "reader", expires), user(cluster, "s1", ROOT)
-    reader = cluster.nodes["c1"].with_token("reader")
-    reader.multiplexed = pushed
-    async with ScopedCatalog(reader).subscribe("db") as db:
+    async with user(cluster, "c1", "reader").subscribe("db") as db:
         await anext(db)
         await root.register(Service("db", port=1))
         assert 1 == (await anext(db)).instance.service.port
@@ -202,16 +197,50 @@ async def test_a_server_that_has_not_caught_up_reports_no_permissions(
     autojump_clock, cluster, monkeypatch
 ):
     """An agent would replace those that it knows by the ones of an empty replica."""
-    monkeypatch.setattr(StoreReplica, "age", inf)
+    await create(cluster, READ_NODES, "new")
+    look = Servers.look_with_age
+
+    async def of_unknown_age(*args):
+        return (await look(*args))[0], inf
+
+    monkeypatch.setattr(Servers, "look_with_age", of_unknown_age)
+    monkeypatch.setattr(Servers, "read", AsyncMock(side_effect=Unavailable("no leader")))
+    for agent in cluster.nodes.values():
+        with pytest.raises(Unavailable):
+            await agent.node.access.caller("new")
+
+
+async def test_known_tokens_go_on_while_no_server_answers(autojump_clock, cluster):
+    """All others are refused, but not as unknown."""
+    for secret in ("seen", "unseen"):
+        await create(cluster, {"agent": {"c1": {"policy": "read"}}}, secret)
+    await user(cluster, "c1", "seen").call(AgentStatus.inspect)
+    await cluster.crash("s1")
+    await trio.sleep(5)
+
+    await user(cluster, "c1", "seen").call(AgentStatus.inspect)
+    with pytest.raises(PermissionDenied, match="service:write"):
+        await user(cluster, "c1", "seen").register(Service("web"))
     with pytest.raises(Unavailable):
-        await cluster.nodes["s1"].ask(ResolveToken())
+        await user(cluster, "c1", "unseen").call(AgentStatus.inspect)
+
+
+@pytest.mark.parametrize(
+    "acl", [AccessConfig(enabled=True, initial_management=ROOT, agent_recovery="mend")]
+)
+async def test_the_recovery_token_operates_its_agent_without_servers(autojump_clock, cluster):
+    """It may do nothing else."""
+    await cluster.crash("s1")
+    await user(cluster, "c1", "mend").call(AgentStatus.inspect)
+    with pytest.raises(PermissionDenied, match="agent-recovery"):
+        await user(cluster, "c1", "mend").register(Service("web"))
 
 
 async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autojump_clock):
     """Its end could give the service the definition of another owner."""
     await user(cluster, "c1", ROOT).register(Service("web"))
     with pytest.raises(PermissionDenied):
-        await cluster.nodes["c1"].ask(Hold("web", "1"))
+        await cluster.nodes["c1"].call(Registrar.hold, "web", "1")
 
 
 @pytest.mark.parametrize("end", ["deregistered", "killed"])
@@ -221,10 +250,12 @@ async def test_an_owner_whose_token_has_ended_gets_its_service_back(autojump_clo
     await create(cluster, WRITE_WEB, "new")
     old, new = user(cluster, "c1", "old"), user(cluster, "c1", "new")
     async with old.registered(Service("web", port=1)):
-        await new.ask(Register(Service("web", port=2), owner="9"))
+        await new.call(Registrar.register, Service("web", port=2), owner="9")
         await delete(cluster, token)
         with trio.move_on_after(1):
-            await new.ask(Hold("web", "9") if end == "killed" else Deregister("web", owner="9"))
+            await new.call(
+                Registrar.hold if end == "killed" else Registrar.deregister, "web", owner="9"
+            )
         await trio.sleep(5)
         found = await user(cluster, "s1", ROOT).lookup("web")
         assert [1] == [one.service.port for one in found.instances]

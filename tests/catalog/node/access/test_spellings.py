@@ -11,23 +11,21 @@ from contextlib import suppress
 import pytest
 
 from catalog import PermissionDenied
-from catalog.extend import Write
+from catalog.errors import Refused
 from catalog.registry.services.checks import Status, TtlCheck
-from catalog.features.services.commands import (
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import CheckState, Node, Service
+from catalog.registry.steps import (
     DeregisterCheck,
     DeregisterNode,
     DeregisterService,
     RegisterCheck,
     RegisterNode,
     RegisterService,
-    SetCheck,
-    SetNodeHealth,
 )
-from catalog.features.services.queries import GetNode
-from catalog.registry.services.values import CheckState, Node, Service
-from catalog.registry.transactions import Transaction
 
 RULES = {"node": {"vault": {"policy": "write"}}, "service": {"mine": {"policy": "write"}}}
+DOWN = CheckState("UP", Status.CRITICAL)
 OWN_CHECK = Service("mine", checks=[TtlCheck(10, id="UP")])
 
 
@@ -38,7 +36,7 @@ OWN_CHECK = Service("mine", checks=[TtlCheck(10, id="UP")])
         (RegisterNode(Node("vault", "", id="2")), [DeregisterNode("vault")] * 2),
         (
             RegisterService("Vault", OWN_CHECK),
-            [DeregisterService("Vault", "mine"), SetCheck("Vault", "UP", Status.CRITICAL)],
+            [DeregisterService("Vault", "mine"), RegisterCheck("Vault", DOWN)],
         ),
         (RegisterService("Vault", OWN_CHECK), [DeregisterCheck("Vault", "UP")] * 2),
     ],
@@ -53,13 +51,14 @@ async def test_removing_an_own_name_does_not_uncover_that_of_another(
         RegisterNode(Node("Vault", "", id="1")),
         RegisterService("Vault", Service("db")),
         RegisterCheck("Vault", CheckState("up", Status.PASSING), "db"),
-        *[SetNodeHealth("Vault", Status.PASSING)] * has_agent,
     ]
-    assert (await root.ask(Write(Transaction(theirs)))).ok
+    await root.transact(theirs)
+    if has_agent:
+        await root.do(Services.set_node_health, "Vault", Status.PASSING)
 
-    for command in (own, Transaction(steps)):
-        with suppress(PermissionDenied):
-            await sender.ask(Write(command))
+    for some in ([own], steps):
+        with suppress(PermissionDenied, Refused):
+            await sender.transact(some)
 
-    view = (await root.ask(GetNode("Vault"))).value
+    view = (await root.read(Services.node, "Vault")).value
     assert [Status.PASSING] == [one.status for one in view.instances[0].checks]

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis.strategies import booleans, builds, just, lists, sampled_from, text, tuples
 
+from catalog.needs import Access
 from catalog.registry.access.permissions import PRECEDENCE, Permissions
 from catalog.registry.access.rules import Rule
-from catalog.needs import Access
 
 
 def permissions(*rules: Rule, default: Access = Access.DENY) -> Permissions:

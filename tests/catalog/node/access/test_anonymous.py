@@ -1,0 +1,122 @@
+"""Under default deny, a user without a token calls all that exists, and gets and changes nothing.
+
+The methods are found by walking the class and the agent's offers, so a new one cannot be forgotten.
+One that declares its needs must have a case in `cases`; all others get made-up arguments.
+"""
+
+from __future__ import annotations
+
+import enum
+import inspect
+from collections.abc import Iterator, Mapping
+from functools import reduce
+from operator import attrgetter
+from types import NoneType
+from typing import Any, get_args, get_origin, get_type_hints
+
+import attrs
+
+import quorum
+from catalog import connect
+from catalog.config.tls import Trust
+from catalog.registry.kept import Holders
+from catalog.registry.services.part import Services
+from catalog.registry.standard import Registry
+from catalog.registry.transactions import Transactions
+from quorum.remote.methods import CONTAINER_QUERIES
+from tests.catalog.node.access import cases
+from tests.catalog.node.access.cases import Case
+from tests.catalog.node.access.test_model import Model, World, leaks, outcome_of, start
+
+SCALARS = {str: "ka", bytes: b"", int: 1, float: 1.0, bool: False}
+LOGGED = (Holders.renew, Holders.release, Services.register_node, Transactions.apply)
+"""Commands that anybody can get into the log, where they change nothing."""
+
+
+def parts_of(kind: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield the path and the type of an object, and of all its parts and tables."""
+    yield path, kind
+    for name, hint in get_type_hints(get_origin(kind) or kind).items():
+        if attrs.has(get_origin(hint) or hint):
+            yield from parts_of(hint, (*path, name))
+
+
+def made_up(hint: Any, variables: Mapping[Any, Any]) -> Any:
+    """Return any value of a type."""
+    hint = variables.get(hint, hint)
+    kind, inner = get_origin(hint) or hint, get_args(hint)
+    if kind is Any or kind in SCALARS:
+        return SCALARS.get(kind, "name")
+    if NoneType in inner:
+        return None
+    if kind is tuple and Ellipsis not in inner:
+        return tuple(made_up(one, variables) for one in inner)
+    if kind in (tuple, frozenset, Mapping):
+        return {} if kind is Mapping else kind()
+    if isinstance(kind, enum.EnumMeta):
+        return next(iter(kind))
+    if not attrs.has(kind):
+        return made_up(inner[0], variables)  # a union
+    value = object.__new__(kind)
+    for one in attrs.fields(kind):
+        object.__setattr__(value, one.name, made_up(get_type_hints(kind)[one.name], variables))
+    return value
+
+
+def calls_of(part: Any, listed: list[Case]) -> Iterator[Case]:
+    """Yield at least one call of each public method of a part or a table."""
+    kind = get_origin(part) or part
+    variables = dict(zip(getattr(kind, "__parameters__", ()), get_args(part), strict=True))
+    for name, method in inspect.getmembers(kind, inspect.isfunction):
+        if name.startswith("_") and name not in CONTAINER_QUERIES:
+            continue
+        found = [one for one in listed if one.method is method]
+        assert found or not hasattr(method, "needs"), f"{method.__qualname__} needs a case"
+        hints, parameters = get_type_hints(method), inspect.signature(method).parameters.values()
+        required = [one.name for one in parameters if one.default is one.empty][1:]
+        yield from found or [Case(method, (), {x: made_up(hints[x], variables) for x in required})]
+
+
+async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agents, issue):
+    """It uses a client of quorum and the agent's channel, with the certificate of a user."""
+    agent = await start(agents, "deny", **issue("n1", "server.dc1.catalog"))
+    files, model = issue("user.dc1.catalog"), Model([], "deny")
+    trust = Trust(files["tls_ca"], files["tls_cert"], files["tls_key"])
+    listed = [one for one, _ in World.CASES] + cases.FOR_SERVERS
+    permitted = [one for one, needs in World.CASES if model.permits(needs)]
+    problems, logged = [], []
+
+    async def attempt(one: Case, way: Any) -> None:
+        denied, text = await outcome_of(one, way)
+        if denied == (one in permitted) and "certificate" not in text:
+            problems.append(f"{one}: {text[:200]}")
+        needs = " ".join(needs for other, needs in World.CASES if other is one)
+        problems.extend(leaks(cases.MARKS, model, str(one) + needs * denied, text))
+
+    async with connect(agent.address, trust=trust) as port:
+        world, client = World(agent, port), await port._servers.routes("").client()
+        assert isinstance(client, quorum.Client)
+        await world.fill()
+        before = await world.state()
+        machine = agent.node.server.replica._session.machine
+        run = machine._run
+
+        def note(found, caller, *rest):
+            if caller == quorum.caller_of(""):
+                logged.append(found.command.name)
+            return run(found, caller, *rest)
+
+        machine._run = note
+        for path, part in parts_of(Registry):
+            way = reduce(lambda whole, name: whole.part(attrgetter(name)), path, client)
+            for one in calls_of(part, listed):
+                await attempt(one, way)
+        for offer in agent.node.offers.by_name.values():
+            found = [one for one in listed if one.method is offer.method]
+            assert found, f"{offer.name} needs a case"
+            for one in found:
+                await attempt(one, port)
+
+        assert not problems, "\n".join(problems)
+        assert set(logged) <= {one.__name__ for one in LOGGED}
+        assert before == await world.state()
