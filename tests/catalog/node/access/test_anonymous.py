@@ -94,7 +94,7 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
         problems.extend(leaks(cases.MARKS, model, str(one) + needs * denied, text))
 
     async with connect(agent.address, trust=trust) as port:
-        world, client = World(agent, port), await port._servers.routes("").client()
+        world, client = World(agent, port), await port._servers.routes("").handle()
         assert isinstance(client, quorum.Client)
         await world.fill()
         before = await world.state()

@@ -14,15 +14,15 @@ from catalog.testing import open_cluster
 from tests.catalog.node.access.conftest import ROOT, create
 
 
+@pytest.mark.long
 async def test_one_server_turns_it_on_and_only_the_last_one_turns_it_off(autojump_clock, acl):
     """So no server of a rolling change answers everybody."""
     enabled: set[str] = set()
 
-    def configure(config):
-        return evolve(config, acl=acl if config.name in enabled else AccessConfig())
-
     async def restart(name: str) -> None:
         await cluster.crash(name)
+        machine = cluster._machines[name]
+        machine.config = evolve(machine.config, acl=acl if name in enabled else AccessConfig())
         await cluster.start(name)
         await trio.sleep(5)
 
@@ -35,7 +35,7 @@ async def test_one_server_turns_it_on_and_only_the_last_one_turns_it_off(autojum
                 found.add(name)
         return found
 
-    async with open_cluster(clients=0, configure=configure) as cluster:
+    async with open_cluster(clients=0) as cluster:
         assert await denying() == set()
         for name, change in (("s1", enabled.add), ("s2", enabled.add), ("s1", enabled.remove)):
             change(name)
@@ -74,8 +74,9 @@ async def test_the_configured_management_token_works_from_the_start(agents, acl,
 async def test_a_reload_of_report_only_reaches_all_servers(autojump_clock, acl):
     """No server writes its own settings back."""
     async with open_cluster(clients=0, configure=lambda one: evolve(one, acl=acl)) as cluster:
+        await trio.sleep(2)  # each server compares its settings once
         cluster.nodes["s2"].node.access_server.set_report_only(enabled=True)
-        await trio.sleep(5)
+        await trio.sleep(2)
         for agent in cluster.nodes.values():
             await agent.put("a", b"")
 

@@ -68,17 +68,17 @@ async def test_a_client_agent_sees_new_tokens_and_permissions_at_once(agent, age
 
 
 async def test_the_agents_token_survives_a_restart(agent, agents, acl, tmp_path, eventually):
-    """Without a token the agent cannot remove a service, and the caller gets an error."""
+    """Without a token the agent cannot write its own node."""
     settings = {"join": [agent.address], "acl": acl, "data_dir": tmp_path / "c1"}
     client = await agents.start("c1", **settings)
     await eventually(lambda: has_node(agent, "c1"))
-    await client.with_token(ROOT).register(Service("web"))
-    with pytest.raises(Exception, match="anonymous token lacks permission 'node:write'"):
-        await client.with_token(ROOT).deregister("web")
+    with pytest.raises(PermissionDenied, match="anonymous token lacks permission 'node:write'"):
+        await client.node.registrar._writer.add_node()
     await client.with_token(ROOT).call(AgentTokens.set, AgentToken.AGENT, ROOT)
     await agents.crash("c1")
 
     client = await agents.start("c1", bind=client.address, **settings)
+    await client.node.registrar._writer.add_node()
     await client.with_token(ROOT).register(Service("web"))
     await client.with_token(ROOT).deregister("web")
     assert () == (await agent.with_token(ROOT).lookup("web", healthy=False)).instances

@@ -174,7 +174,9 @@ async def test_a_stream_from_a_server_ends_with_its_token(
 ):
     """No change arrives after the end."""
     if end == "expired but not yet deleted":
-        monkeypatch.setattr(AccessServer, "_delete_expired", AsyncMock(side_effect=Stopped("a test")))
+        monkeypatch.setattr(
+            AccessServer, "_delete_expired", AsyncMock(side_effect=Stopped("a test"))
+        )
         await cluster.crash("s1")
         await cluster.start("s1")
         await trio.sleep(5)
