@@ -65,7 +65,9 @@ class KnownTokens:
 
         """
         watched = self._watched.get(secret)
-        bearer = watched.bearer if watched else self._saved and self._saved.get(secret)
+        bearer = None if watched is None else watched.bearer
+        if bearer is None and self._saved is not None:
+            bearer = self._saved.get(secret)
         try:
             if bearer is None:
                 bearer = await self._ask(secret, fresh=fresh)

@@ -149,7 +149,7 @@ class AccessServer:
         if not self._has_written.is_set():
             raise NoLeader("this server is still turning on access control: try again")
         path = directory and directory / RESET_FILE
-        reset = path and await trio.to_thread.run_sync(_number, path)
+        reset = None if path is None else await trio.to_thread.run_sync(_number, path)
         try:
             await servers.read(Tokens.check_bootstrap, reset)  # so that a refusal writes nothing
             created = await servers.do(Tokens.bootstrap, token, reset)
@@ -174,7 +174,7 @@ class AccessServer:
         secret = "" if self._mode.primary else self._config.acl.initial_management
         while True:
             self._must_write = trio.Event()
-            lacks = secret and await tokens.read(_lacks_token, quorum.caller_of(secret))
+            lacks = bool(secret) and await tokens.read(_lacks_token, quorum.caller_of(secret))
             if lacks or await tokens.read(Tokens.mode) != self._mode:
                 initial = self._new_token(secret, "Initial Management Token") if lacks else None
                 await tokens.do(Tokens.set_mode, self._mode, initial)
