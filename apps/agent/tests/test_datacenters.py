@@ -18,17 +18,21 @@ from dns.rcode import Rcode
 
 import rumor
 from catalog import Agent, Service, connect
-from catalog.store.write import Write
-from catalog.wan.requests import Datacenters
+from catalog.operator import Wan
 from catalog_agent.cli import main
 from catalog_agent.dns.server import DnsServer
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.features.events import Events, FireEvent
-from catalog_agent.features.queries.requests import ExecuteQuery
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
+from catalog_agent.features.events import UserEvents
+from catalog_agent.features.queries import (
+    Failover,
+    PreparedQuery,
+    Queries,
+    QueryExecution,
+    QueryService,
+)
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
+from catalog_agent.registry import AgentRegistry
 from quorum import Config
 
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]
@@ -61,7 +65,7 @@ async def home(agents, eventually) -> Agent:
     await away.register(Service("web", address="10.0.0.9", port=80, tags=["blue"]))
 
     async def have_met() -> bool:
-        return len(await home.ask(Datacenters())) == 2
+        return len(await home.call(Wan.datacenters)) == 2
 
     await eventually(have_met)
     return home
@@ -106,7 +110,7 @@ def run(home, capsys, monkeypatch) -> Run:
 async def keep_query(agent: Agent) -> None:
     """Store the query `near`, which finds web locally or in the nearest data centre."""
     service = QueryService("web", Failover(nearest_n=1))
-    await agent.ask(Write(SetQuery(PreparedQuery("q1", service, "near"))))
+    await agent.do(Queries.set, PreparedQuery("q1", service, "near"))
 
 
 async def test_every_call_of_the_http_api_may_name_a_data_centre(web, home):
@@ -170,8 +174,8 @@ async def test_a_query_without_local_instances_fails_over(web, ask, home):
     )
     assert (Rcode.NOERROR, ["10.0.0.9"]) == await ask("near.query.consul")
     assert ["1 1 80 0a000009.addr.away.consul."] == (await ask("near.query.consul", "SRV"))[1]
-    async with connect(home.address) as user:
-        result = (await user.ask(ExecuteQuery("near"))).value
+    async with connect(home.address, AgentRegistry) as user:
+        result = (await user.call(QueryExecution.execute, "near")).value
         assert result is not None
         assert ("away", 1, 80) == (
             result.datacenter,
@@ -179,7 +183,7 @@ async def test_a_query_without_local_instances_fails_over(web, ask, home):
             result.instances[0].service.port,
         )
         await home.register(Service("web", address="10.0.0.1"))
-        result = (await user.ask(ExecuteQuery("near"))).value
+        result = (await user.call(QueryExecution.execute, "near")).value
         assert result is not None
         assert ("home", 0) == (result.datacenter, result.failovers)
     assert (Rcode.NOERROR, ["10.0.0.1"]) == await ask("near.query.consul")
@@ -240,8 +244,8 @@ async def test_invalid_remote_requests_are_refused_in_one_line(run):
 
 async def test_an_event_is_fired_only_in_the_data_centre_that_it_names(home: Agent) -> None:
     """A user's connection to an agent is enough."""
-    async with connect(home.address) as user:
-        fired = await user.at("away").ask(FireEvent("deploy"))
+    async with connect(home.address, AgentRegistry) as user:
+        fired = await user.at("away").call(UserEvents.fire, "deploy")
 
-    assert [fired.id] == [one.id for one in (await home.at("away").ask(Events())).events]
-    assert () == (await home.ask(Events())).events
+    assert [fired.id] == [one.id for one in (await home.at("away").call(UserEvents.list)).events]
+    assert () == (await home.call(UserEvents.list)).events

@@ -17,9 +17,8 @@ from attrs import define, field
 from benchmarks.raft.cluster import free_ports
 from catalog import connect
 from catalog.api import Catalog
-from catalog.errors import CatalogError, Unavailable
+from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.registry.keys.values import KeyValue
-from catalog.store.command import Refused
 from catalog_agent.demo.processes import Child, Supervisor
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 

@@ -11,10 +11,9 @@ from attrs import evolve
 from cattrs import Converter
 
 from catalog import Catalog
-from catalog.cluster.operator import Health, ServerHealth
 from catalog.errors import CatalogError, ProtocolError
-from catalog_agent.features.history.polled_overview import poll_overview
-from catalog_agent.features.history.requests import Overview, OverviewReport
+from catalog.operator import Operator, ServerHealth
+from catalog_agent.features.history import OverviewReport, Overviews, poll_overview
 from quorumkit.addresses import format_address
 
 HEALTH_SECONDS_MAX: Final = 0.25
@@ -23,15 +22,18 @@ HEALTH_SECONDS_MAX: Final = 0.25
 to_json: Final = Converter().unstructure
 
 
-async def load_overview(catalog: Catalog, request: Overview) -> dict[str, Any]:
+async def load_overview(
+    catalog: Catalog, last_version: str = "", wait: float = 5.0
+) -> dict[str, Any]:
     """Return the fields of `OverviewReport`, and `servers` with role, term and replication lag.
 
-    Each node also has `endpoint`: its address with the port, if that is known.
+    Each node also has `endpoint`: its address with the port, if that is known. The arguments are
+    those of `Overviews.overview`.
     """
     try:
-        report = await catalog.ask(request)
-    except ProtocolError:  # the servers do not know the request
-        report = await poll_overview(catalog, request)
+        report = await catalog.call(Overviews.overview, last_version, wait)
+    except ProtocolError:  # the servers lack the history
+        report = await poll_overview(catalog, last_version, wait)
     return await describe_overview(catalog, report)
 
 
@@ -40,7 +42,7 @@ async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[st
     health: dict[str, ServerHealth] = {}
     if report.operator and report.leader is not None:
         with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(CatalogError):
-            found = await catalog.ask(Health())
+            found = await catalog.call(Operator.health)
             health = {one.name: one for one in found.servers}
             # The leader also knows the servers that are alive but do not keep up.
             tolerance = min(report.failure_tolerance or 0, max(0, found.failure_tolerance))

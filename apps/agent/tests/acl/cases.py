@@ -1,65 +1,53 @@
-"""The agent's requests, HTTP endpoints and DNS names, with the permissions that they need.
+"""The agent's calls, HTTP endpoints and DNS names, with the permissions that they need.
 
-They continue `tests.catalog.features.acl.cases`, which explains the notation.
+They continue `tests.catalog.node.access.cases`, which explains the notation.
 """
 
 from __future__ import annotations
 
-from typing import Any
-
-from catalog.rpc.request import Request
-from catalog.store.command import Command
-from catalog_agent.features.events.requests import Events, FireEvent
-from catalog_agent.features.history.requests import (
-    History,
-    InstancesAt,
-    LockHolders,
-    Overview,
-    ReportAgent,
-)
-from catalog_agent.features.queries.requests import (
-    ExecuteQuery,
-    ExplainQuery,
-    GetQuery,
+from catalog_agent.features.events import UserEvents
+from catalog_agent.features.history import History, Overviews
+from catalog_agent.features.queries import (
+    PreparedQuery,
     Queries,
-    RunQuery,
+    QueryExecution,
+    QueryService,
 )
-from catalog_agent.features.queries.table import DeleteQuery, SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
-from tests.catalog.features.acl.cases import (
+from tests.catalog.node.access.cases import (
     ANONYMOUS,
     ID,
+    NOBODY,
     ONE,
     OPEN,
     OTHER,
     REMOVE_MINE,
     REMOVE_ONE,
+    Case,
+    case,
 )
 
 QUERY = PreparedQuery(ID, QueryService("sv-a"), "qa")
-DATA: list[Command[Any]] = [
-    SetQuery(QUERY),
-    SetQuery(PreparedQuery(OTHER, QueryService("absent"), "qa-token", token="root")),
-]
+QUERIES = [QUERY, PreparedQuery(OTHER, QueryService("absent"), "qa-token", token="root")]
 MARKS = {"qa-token": "query:read:qa-token", "event-payload": "event:read:ev"}
-STEPS: dict[str, list[Any]] = {
-    "query:write:qa": [SetQuery(QUERY), DeleteQuery(ID)],
-    "query:write:qa service:read:new": [SetQuery(PreparedQuery(ID, QueryService("new")))],
-}
-REQUESTS: dict[str, list[Request[Any]]] = {
+CALLS: dict[str, list[Case]] = {
     "": [
-        Queries(), ExecuteQuery("qa"), ExecuteQuery("qa-token"), ExplainQuery("qa-token"),
-        RunQuery(QUERY.service), Events(), History(), InstancesAt(2**42), Overview(), LockHolders(),
+        case(Queries.all), case(QueryExecution.execute, "qa"), case(Queries.explain, "qa-token"),
+        case(QueryExecution.execute, "qa-token"), case(Queries.run, QUERY.service),
+        case(UserEvents.list), case(History.events), case(History.instances_at, 2**42),
+        case(Overviews.overview), case(History.locks),
     ],
-    "node:write:node-x": [ReportAgent("node-x", 1)],
-    "query:read:qa": [GetQuery(ID)],
-    "event:write:ev": [FireEvent("ev")],
+    "node:write:node-x": [case(History.report_agent, "node-x", 1, ())],
+    "query:read:qa": [case(Queries.get, ID)],
+    "query:write:qa": [case(Queries.set, QUERY), case(Queries.delete, ID)],
+    "query:write:qa service:read:new": [case(Queries.set, PreparedQuery(ID, QueryService("new")))],
+    "event:write:ev": [case(UserEvents.fire, "ev")],
 }  # fmt: skip
 
 KEY = '{"Key":"AAAAAAAAAAAAAAAAAAAAAA=="}'
 ENDPOINTS = {
     OPEN: """GET status/leader; GET status/peers; GET catalog/datacenters; GET agent/version;
-        GET status/ready; GET coordinate/datacenters; GET agent/members?wan; PUT acl/bootstrap""",
+        GET status/ready; GET coordinate/datacenters; GET agent/members?wan""",
+    NOBODY: "PUT acl/bootstrap",
     "": f"""GET kv/?recurse; GET kv/ka/?keys&separator=/; GET session/info/{ID}; GET session/list;
         GET session/node/node-x; GET catalog/nodes; GET catalog/services; GET catalog/service/sv-a;
         GET catalog/connect/sv-a; GET catalog/node/node-x; GET catalog/node-services/node-x;
@@ -120,8 +108,6 @@ ENDPOINTS = {
 
 DISRUPTIVE = ("PUT agent/leave", "GET agent/monitor")
 """Requests that are only sent when they must be denied."""
-UNREPEATABLE = ("PUT acl/bootstrap",)
-"""Requests that are always denied, because the cluster has a management token."""
 
 DNS = {
     "sv-a.service.consul A": ONE,

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from catalog_agent.features.history.requests import History, Overview
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
-from tests.catalog.features.acl.conftest import ROOT
-from tests.catalog.features.acl.test_credentials import SECRET, WEB
+from catalog_agent.features.history import History, Overviews
+from catalog_agent.features.queries import (
+    PreparedQuery,
+    QueryService,
+)
+from tests.catalog.node.access.conftest import ROOT
+from tests.catalog.node.access.test_credentials import SECRET, WEB
 
 
 async def test_a_reader_of_the_history_sees_no_credentials(agent, make_token, eventually):
@@ -16,10 +19,11 @@ async def test_a_reader_of_the_history_sees_no_credentials(agent, make_token, ev
     await root.register(WEB)
 
     async def has_failed():
-        return "GET http" in repr(await reader.ask(History()))
+        return "GET http" in repr(await reader.read(History.events))
 
     await eventually(has_failed)
-    assert [one for one in (History(), Overview()) if SECRET in repr(await reader.ask(one))] == []
+    assert SECRET not in repr(await reader.read(History.events))
+    assert SECRET not in repr(await reader.call(Overviews.overview))
 
 
 def test_the_token_of_a_query_is_not_shown():

@@ -9,11 +9,11 @@ import httpx
 import trio
 
 from catalog import PermissionDenied
-from catalog_agent.features.events import FireEvent
-from catalog_agent.features.events.requests import Events
+from catalog_agent.features.events import UserEvents
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from tests.catalog.features.acl.test_lasting_requests import REVOCATIONS, TOKEN, change, root
+from catalog_agent.registry import equip
+from tests.catalog.node.access.test_lasting_requests import REVOCATIONS, TOKEN, root
 
 __all__ = ["root"]  # fixtures
 
@@ -26,7 +26,7 @@ async def test_the_log_stream_ends_with_its_permission(autojump_clock, root, rev
         await trio.sleep(1)
         logging.getLogger("catalog").warning("before")
         await trio.sleep(1)
-        await change(root, revocation)
+        await root.do(*revocation)
         logging.getLogger("catalog").warning("s3cret")
 
     nursery.start_soon(revoke)
@@ -44,14 +44,15 @@ async def test_a_wait_returns_no_event_after_a_revocation(
     autojump_clock, root, revocation, nursery
 ):
     """It fails, or its result is empty."""
+    await equip(root)
     user = root.with_token(TOKEN.secret)
 
     async def revoke() -> None:
         await trio.sleep(1)
-        await change(root, revocation)
-        await root.ask(FireEvent("s3cret"))
+        await root.do(*revocation)
+        await root.call(UserEvents.fire, "s3cret")
 
-    index = (await user.ask(Events())).index
+    index = (await user.call(UserEvents.list)).index
     nursery.start_soon(revoke)
     with suppress(PermissionDenied):
-        assert () == (await user.ask(Events(after=index, wait=20.0))).events
+        assert () == (await user.call(UserEvents.list, after=index, wait=20.0)).events

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from functools import partial
 from typing import Any, ClassVar
@@ -13,23 +14,22 @@ import pytest
 from attrs import define
 
 from apps.agent.tests.acl import cases
-from catalog import connect
-from catalog.features.acl.requests import (
-    AgentToken,
-    SetAgentToken,
-)
-from catalog.node.feature import requests_of
-from catalog.store.write import Write
+from catalog import Registry, connect
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.token import for_dns
-from catalog_agent.features.events.requests import FireEvent
-from catalog_agent.features.queries.requests import Queries
+from catalog_agent.features.events import UserEvents
+from catalog_agent.features.queries import (
+    Queries,
+)
 from catalog_agent.http import disabled
 from catalog_agent.http.app import ROUTES, build_app, pattern_of
 from catalog_agent.http.endpoint import Site
-from catalog_agent.registry import FEATURES
-from tests.catalog.features.acl.test_model import Model, World, cases_of, leaks, start
+from catalog_agent.registry import AgentRegistry
+from tests.catalog.node.access.test_anonymous import parts_of
+from tests.catalog.node.access.test_model import Model, World, leaks, start
 
+CALLS = [(one, needs) for needs, some in cases.CALLS.items() for one in some]
 LINES = [
     (line.strip(), needs) for needs, lines in cases.ENDPOINTS.items() for line in lines.split(";")
 ]
@@ -39,17 +39,21 @@ LINES = [
 class AgentWorld(World):
     """A server with the agent's features, and a client for each of its ports."""
 
-    CASES: ClassVar = [*World.CASES, *cases_of(cases), *LINES]
-    DATA: ClassVar = [*World.DATA, *cases.DATA]
+    CASES: ClassVar = [*World.CASES, *CALLS, *LINES]
     MARKS: ClassVar = World.MARKS | cases.MARKS
     DISRUPTIVE = World.DISRUPTIVE + cases.DISRUPTIVE
-    UNREPEATABLE = World.UNREPEATABLE + cases.UNREPEATABLE
 
     http: httpx.AsyncClient
     dns_port: int
 
+    async def fill(self) -> None:
+        await super().fill()
+        for query in cases.QUERIES:
+            await self.agent.with_token("root").do(Queries.set, query)
+
     async def state(self) -> list[object]:
-        return [*await super().state(), (await self.agent.ask(Queries(acl_token="root"))).value]
+        queries = await self.agent.with_token("root").read(Queries.all)
+        return [*await super().state(), queries.value]
 
     async def send(self, case: Any, secret: str) -> tuple[bool, str]:
         if isinstance(case, str):
@@ -66,7 +70,7 @@ class AgentWorld(World):
         return await self.judge_dns(model, secret) + await super().judge(model, secret)
 
     async def judge_dns(self, model: Model, secret: str) -> list[str]:
-        await self.agent.ask(SetAgentToken(AgentToken.DNS, secret, acl_token="root"))
+        await self.agent.with_token("root").call(AgentTokens.set, AgentToken.DNS, secret)
         found = []
         for question, needs in cases.DNS.items():
             name, kind = question.split()
@@ -83,23 +87,26 @@ class AgentWorld(World):
 async def test_all_requests_agree_with_the_model(agents, nursery, default):
     """The test uses the anonymous token, an unknown token and random tokens."""
     agent = await start(agents, default)
-    await agent.ask(FireEvent("ev", b"event-payload", acl_token="root"))
+    await agent.with_token("root").call(UserEvents.fire, "ev", b"event-payload")
     address = await nursery.start(
         partial(serve_dns, datacenter="dc1"), for_dns(agent), "127.0.0.1:0"
     )
     app = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1", default)))
     async with (
-        connect(agent.address) as port,
+        connect(agent.address, AgentRegistry) as port,
         httpx.AsyncClient(transport=app, base_url="http://agent/v1/") as http,
     ):
         await AgentWorld(agent, port, http, address[1]).judge_tokens(default)
 
 
-def test_there_is_a_case_for_each_request_and_command():
-    """A new one must be added to `cases`."""
-    commands = {kind for one in FEATURES for kind in one.commands if not kind.internal}
-    assert commands == {type(one) for some in cases.STEPS.values() for one in some}
-    assert {Write, *requests_of((), FEATURES)} == {type(one) for one, _ in cases_of(cases)}
+async def test_there_is_a_case_for_each_request_and_command(agent):
+    """A new method that declares its needs, and each offered one, must be added to `cases`."""
+    parts = set(dict(parts_of(AgentRegistry)).values()) - set(dict(parts_of(Registry)).values())
+    methods = {one for part in parts for _, one in inspect.getmembers(part, inspect.isfunction)}
+    declared = {one for one in methods if hasattr(one, "needs")}
+    declared |= {offer.method for offer in agent.node.offers.by_name.values()}
+    own = {one for one in declared if one.__module__.startswith("catalog_agent.")}
+    assert own <= {one.method for one, _ in CALLS}
 
 
 def test_there_is_a_case_for_each_endpoint():

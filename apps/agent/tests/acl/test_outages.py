@@ -7,28 +7,50 @@ from random import Random
 import dns.message
 import httpx
 import pytest
+import trio
+from attrs import evolve
 from dns.rcode import Rcode
 
 from catalog import PermissionDenied, Service
-from catalog.extend import Write
+from catalog.testing import open_cluster
 from catalog_agent.dns.server import DnsServer
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.features.queries.requests import ExecuteQuery, result_of
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
+from catalog_agent.features.queries import (
+    PreparedQuery,
+    Queries,
+    QueryExecution,
+    QueryService,
+    result_of,
+)
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from tests.catalog.features.acl.test_outages import (
+from catalog_agent.registry import AgentRegistry, equip
+from tests.catalog.node.access.test_outages import (
+    AGENT,
+    OWN_NODE,
     READ_NODES,
     ROOT,
     WRITE_WEB,
     acl,
-    cluster,
     create,
     user,
 )
 
-__all__ = ["acl", "cluster"]  # fixtures
+__all__ = ["acl"]  # fixtures
+
+
+@pytest.fixture
+async def cluster(acl, autojump_clock):
+    """A server, and a client agent whose own token may write nodes, but no services."""
+
+    def configure(config):
+        return evolve(config, acl=evolve(acl, agent=ROOT if config.server else AGENT))
+
+    opening = open_cluster(AgentRegistry, servers=1, configure=configure, application=equip)
+    async with opening as cluster:
+        await trio.sleep(2)
+        await create(cluster, OWN_NODE, AGENT)
+        yield cluster
 
 
 @pytest.mark.parametrize("secret", ["", "nodes"], ids=["anonymous", "token"])
@@ -37,9 +59,9 @@ async def test_a_prepared_query_says_that_its_instances_are_hidden(autojump_cloc
     await create(cluster, READ_NODES, "nodes")
     root, caller = user(cluster, "s1", ROOT), user(cluster, "c1", secret)
     await root.register(Service("web"))
-    await root.ask(Write(SetQuery(PreparedQuery("id", QueryService("web"), "any-web"))))
+    await root.do(Queries.set, PreparedQuery("id", QueryService("web"), "any-web"))
     with pytest.raises(PermissionDenied):
-        result_of(await caller.ask(ExecuteQuery("any-web")))
+        result_of(await caller.call(QueryExecution.execute, "any-web"))
     server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
     response = await server.respond(dns.message.make_query("any-web.query.consul", "A").to_wire())
     assert Rcode.SERVFAIL == dns.message.from_wire(response or b"").rcode()

@@ -9,39 +9,41 @@ from attrs import evolve
 
 import rumor
 from catalog import PermissionDenied, Service
-from catalog.features.local.requests import Register
-from catalog.store.write import Write
-from catalog.wan.requests import Datacenters, JoinWan
-from catalog_agent.features.queries.requests import ExecuteQuery, GetQuery, Queries
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
-from tests.catalog.features.acl.test_authorizer import INSTANCES, ROOT
-from tests.catalog.features.acl.test_operations import has_node
+from catalog.operator import Wan
+from catalog_agent.features.queries import (
+    Failover,
+    PreparedQuery,
+    Queries,
+    QueryExecution,
+    QueryService,
+)
+from tests.catalog.node.access.test_authorizer import INSTANCES, ROOT
+from tests.catalog.node.access.test_operations import has_node
 
 
 async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):
     """Callers therefore need no permission for the services that it finds."""
-    await agent.ask(Register(Service("web"), acl_token=ROOT))
+    await agent.with_token(ROOT).register(Service("web"))
     reader = await make_token(agent, INSTANCES)
     query = PreparedQuery(str(uuid4()), QueryService("web"), "q", token=reader)
-    await agent.ask(Write(SetQuery(query), acl_token=ROOT))
+    await agent.with_token(ROOT).do(Queries.set, query)
 
-    result = (await agent.ask(ExecuteQuery("q"))).value
+    result = (await agent.call(QueryExecution.execute, "q")).value
 
     assert [one.service.name for one in result.instances] == ["web"]
     assert reader not in repr(result)
-    assert () == (await agent.ask(Queries())).value
+    assert () == (await agent.read(Queries.all)).value
     with pytest.raises(PermissionDenied):
-        await agent.ask(GetQuery(query.id))
+        await agent.read(Queries.get, query.id)
 
 
 async def test_a_query_without_a_name_is_open_to_those_who_know_its_id(agent):
     """Lists leave it out."""
     query = PreparedQuery(str(uuid4()), QueryService("web"))
-    await agent.ask(Write(SetQuery(query), acl_token=ROOT))
+    await agent.with_token(ROOT).do(Queries.set, query)
 
-    assert query.id == (await agent.ask(GetQuery(query.id))).value.id
-    assert () == (await agent.ask(Queries())).value
+    assert query.id == (await agent.read(Queries.get, query.id)).value.id
+    assert () == (await agent.read(Queries.all)).value
 
 
 async def test_a_query_fails_over_with_its_own_token(agents, acl, eventually):
@@ -51,16 +53,16 @@ async def test_a_query_fails_over_with_its_own_token(agents, acl, eventually):
     here = await agents.start_server("s1", bootstrap_expect=1, **wan)
     await eventually(lambda: has_node(here, "s1"))
     there = await agents.start_server("s2", bootstrap_expect=1, datacenter="dc2", **wan)
-    await here.ask(JoinWan((there.address_wan,), acl_token="root"))
+    await here.with_token("root").call(Wan.join, (there.address_wan,))
 
     async def joined() -> bool:
-        return all([len(await one.ask(Datacenters())) == 2 for one in (here, there)])
+        return all([len(await one.call(Wan.datacenters)) == 2 for one in (here, there)])
 
     await eventually(joined)
 
     await there.with_token("root").register(Service("web"))
     service = QueryService("web", Failover(datacenters=("dc2",)))
     query = PreparedQuery(str(uuid4()), service, "q", token="root")
-    await here.ask(Write(SetQuery(query), acl_token="root"))
-    result = (await here.ask(ExecuteQuery("q"))).value
+    await here.with_token("root").do(Queries.set, query)
+    result = (await here.call(QueryExecution.execute, "q")).value
     assert (1, "<hidden>") == (len(result.instances), result.query.token)

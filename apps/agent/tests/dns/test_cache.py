@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
+from contextlib import suppress
 from random import Random
 from unittest.mock import Mock
 
@@ -15,14 +16,11 @@ from dns.rcode import Rcode
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from catalog import STANDARD, Service, Status, TtlCheck
-from catalog.api import ScopedCatalog
-from catalog.cluster.backup_file import save
+from catalog import Refused, Service, Status, TtlCheck
 from catalog.config.access import AccessConfig
-from catalog.features.acl.requests import ChangeAccess
-from catalog.features.acl.tables import DeleteToken, SetToken
+from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import Identity, Token
-from catalog.features.services.commands import DeregisterService, RegisterNode, RegisterService
+from catalog.registry.services.part import Services
 from catalog.registry.services.values import Node
 from catalog.testing import open_cluster
 from catalog_agent.dns.cache import Cache
@@ -30,7 +28,8 @@ from catalog_agent.dns.datagrams import Query
 from catalog_agent.dns.records import encode
 from catalog_agent.dns.server import DATAGRAMS_MAX, DnsServer
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.snapshots import restore
+from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.snapshots import restore, save
 
 READER = Token("22222222-2222-2222-2222-222222222222", "dns", identities=[Identity("service", "x")])
 ADDRESSES = ("", "10.0.0.1", "10.0.0.2", "::1", "db.node.consul")
@@ -61,17 +60,17 @@ async def content(server: DnsServer, query: bytes, client: str = ""):
 
 async def snapshot_of(registry) -> bytes:
     """Return a whole snapshot."""
-    return b"".join([part async for part in save(registry.ask)])
+    return (await save(registry))[1]
 
 
 @pytest.fixture
 async def cluster(autojump_clock):
     """A server and a client agent; the service web has 40 instances, more than fit a datagram."""
-    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
-        await cluster.nodes["s1"].do(RegisterNode(Node("db", "10.1.0.1")))
+    async with open_cluster(servers=1, clients=1) as cluster:
+        await cluster.nodes["s1"].do(Services.register_node, Node("db", "10.1.0.1"))
         for number in range(40):
             service = Service("web", f"web{number}", address=f"10.0.0.{number}")
-            await cluster.nodes["s1"].do(RegisterService("db", service))
+            await cluster.nodes["s1"].do(Services.register_service, "db", service)
         yield cluster
 
 
@@ -96,17 +95,20 @@ services = st.builds(
     checks=st.tuples(st.builds(TtlCheck, st.just(600), status=st.sampled_from(Status))),
 )
 changes = st.one_of(
-    st.builds(RegisterService, st.just("db"), services),
-    st.builds(DeregisterService, st.just("db"), st.sampled_from("ab")),
-    st.builds(RegisterNode, st.sampled_from([Node("db", "10.1.0.1"), Node("db", "10.1.0.2")])),
-    st.sampled_from([ChangeAccess(SetToken(READER)), ChangeAccess(DeleteToken(READER.accessor))]),
+    st.tuples(st.just(Services.register_service), st.just("db"), services),
+    st.tuples(st.just(Services.deregister_service), st.just("db"), st.sampled_from("ab")),
+    st.tuples(
+        st.just(Services.register_node),
+        st.sampled_from([Node("db", "10.1.0.1"), Node("db", "10.1.0.2")]),
+    ),
+    st.sampled_from([(Tokens.set_token, READER), (Tokens.delete_token, READER.accessor)]),
     st.sampled_from([SAVE, RESTORE]),
 )
 
 
 @pytest.mark.long
 @settings(max_examples=8, deadline=None)
-@example([SAVE, RegisterService("db", Service("web", "a", port=2)), RESTORE])
+@example([SAVE, (Services.register_service, "db", Service("web", "a", port=2)), RESTORE])
 @given(st.lists(changes, min_size=8, max_size=12))
 def test_cached_responses_equal_those_of_a_new_server(steps):
     """This holds after any changes of instances, nodes and the token, and after restores."""
@@ -114,21 +116,28 @@ def test_cached_responses_equal_those_of_a_new_server(steps):
 
     async def compare() -> None:
         opening = open_cluster(
-            *STANDARD, servers=1, clients=0, configure=lambda config: evolve(config, acl=acl)
+            AgentRegistry,
+            application=equip,
+            servers=1,
+            clients=0,
+            configure=lambda config: evolve(config, acl=acl),
         )
         async with opening as cluster:
-            node = ScopedCatalog(cluster.nodes["s1"])
+            node = cluster.nodes["s1"]
             root, reader = node.with_token("root"), node.with_token(READER.secret)
-            await root.ask(ChangeAccess(SetToken(READER)))
-            await root.do(RegisterNode(Node("db", "10.1.0.1")))
+            await root.do(Tokens.set_token, READER)
+            await root.do(Services.register_node, Node("db", "10.1.0.1"))
             cached, saved = server_of(reader), await snapshot_of(root)
-            for number, step in enumerate([RegisterService("db", Service("web", "a")), *steps]):
+            for number, step in enumerate(
+                [(Services.register_service, "db", Service("web", "a")), *steps]
+            ):
                 if step == SAVE:
                     saved = await snapshot_of(root)
                 elif step == RESTORE:
                     await restore(root, saved)
                 else:
-                    await (root.ask(step) if isinstance(step, ChangeAccess) else root.do(step))
+                    with suppress(Refused):  # the token may be deleted already
+                        await root.do(*step)
                 for name, kind in QUESTIONS:
                     query = wire(name, kind, number)
                     assert await content(server_of(reader), query) == await content(cached, query)
@@ -142,13 +151,13 @@ async def test_a_response_is_encoded_once_per_change_and_still_shuffled(
     """Each client keeps its own selection, and any of those records may come first."""
     counted = Mock(wraps=encode)
     monkeypatch.setattr("catalog_agent.dns.server.encode", counted)
-    server = server_of(ScopedCatalog(cluster.nodes["s1"]))
+    server = server_of(cluster.nodes["s1"])
     responses = [await server.respond(wire(kind="SRV", id=number)) for number in range(100)]
     answers = [list(dns.message.from_wire(one or b"").answer[0]) for one in responses]
 
     assert 1 == counted.call_count
     assert {one[0] for one in answers} == set(answers[0])
-    await cluster.nodes["s1"].do(DeregisterService("db", "web0"))
+    await cluster.nodes["s1"].do(Services.deregister_service, "db", "web0")
     await server.respond(wire(kind="SRV"))
     assert 2 == counted.call_count
     assert await content(server, wire(), "10.9.0.1") != await content(server, wire(), "10.9.0.2")
@@ -156,7 +165,7 @@ async def test_a_response_is_encoded_once_per_change_and_still_shuffled(
 
 async def test_a_cached_response_does_not_hide_an_outage(autojump_clock, cluster):
     """The response is SERVFAIL, as without a cache."""
-    server = server_of(ScopedCatalog(cluster.nodes["c1"]))
+    server = server_of(cluster.nodes["c1"])
     assert Rcode.NOERROR == (await content(server, wire()))[0]
     cluster.partition("s1")
     assert Rcode.SERVFAIL == (await content(server, wire()))[0]
@@ -196,7 +205,7 @@ async def test_a_flood_leaves_other_tasks_their_turn(
     flood = Flood(
         [wire(f"t{number % names}.web.service.consul", id=number) for number in range(500)]
     )
-    nursery.start_soon(server_of(ScopedCatalog(cluster.nodes["s1"])).serve_datagrams, flood)
+    nursery.start_soon(server_of(cluster.nodes["s1"]).serve_datagrams, flood)
     most = Counter()
     for _ in range(1000):
         await trio.lowlevel.checkpoint()

@@ -19,13 +19,15 @@ import catalog_agent.dns.server
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
 from catalog.registry.services.checks import Status, TtlCheck
-from catalog.features.services.commands import RegisterNode
+from catalog.registry.services.part import Services
 from catalog.registry.services.values import Node, Service, Weights
-from catalog.store.write import Write
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.features.queries.table import SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
+from catalog_agent.features.queries import (
+    PreparedQuery,
+    Queries,
+    QueryService,
+)
 from catalog_agent.registry import open_agent
 from quorum import Config
 from quorumkit.system import IP_PKTINFO
@@ -104,7 +106,7 @@ async def test_names_with_capitals_are_found_in_any_case(agent, serve):
     """Services and nodes may be registered as `Shop` and `DESKTOP-7`."""
     address = await serve()
     await agent.register(Service("Shop", address="10.0.0.1"))
-    await agent.ask(Write(RegisterNode(Node("DESKTOP-7", "10.0.0.7"))))
+    await agent.do(Services.register_node, Node("DESKTOP-7", "10.0.0.7"))
 
     for name in ("shop", "Shop", "sHOP"):
         assert ["10.0.0.1"] == texts(await ask(address, f"{name}.service.consul", "A"))
@@ -132,7 +134,7 @@ async def test_srv_has_one_record_for_a_port_and_no_weight_for_a_critical_instan
         await agent.register(Service("web", f"w{weight}", port=90, weights=Weights(weight, 1)))
     await agent.register(instance(1, Status.CRITICAL))
     ignoring = QueryService("web", ignore_check_ids=("service:web1",))
-    await agent.ask(Write(SetQuery(PreparedQuery(str(uuid4()), ignoring, name="all"))))
+    await agent.do(Queries.set, PreparedQuery(str(uuid4()), ignoring, name="all"))
 
     reply = await ask(await serve(), "all.query.consul", "SRV")
     assert ["1 0 80 0a000001.addr.dc1.consul.", "1 5 90 n1.node.dc1.consul."] == texts(reply)
@@ -197,9 +199,7 @@ async def test_prepared_queries_have_names(agent, serve):
     """They have their own TTL, and a name in the notation of RFC 2782."""
     address = await serve()
     await agent.register(instance(1))
-    await agent.ask(
-        Write(SetQuery(PreparedQuery("q1", QueryService("web"), name="near", dns_ttl=9)))
-    )
+    await agent.do(Queries.set, PreparedQuery("q1", QueryService("web"), name="near", dns_ttl=9))
 
     for name in ("near.query.consul", "_near._tcp.query.consul", "near.query.dc1.dc.consul"):
         reply = await ask(address, name, "A")
@@ -352,7 +352,7 @@ async def test_a_prepared_query_has_a_constant_selection_too(agent, serve):
     address = await serve()
     for number in range(1, 21):
         await agent.register(instance(number))
-    await agent.ask(Write(SetQuery(PreparedQuery("id", QueryService("web"), "all"))))
+    await agent.do(Queries.set, PreparedQuery("id", QueryService("web"), "all"))
 
     first, *others = [texts(await ask(address, "_all._tcp.query.consul", "SRV")) for _ in range(4)]
     assert 0 < len(first) < 20

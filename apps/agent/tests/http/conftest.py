@@ -5,8 +5,9 @@ from __future__ import annotations
 import httpx
 import pytest
 
+from catalog import ReadOptions
 from catalog.config.agent import AgentConfig
-from catalog.features.services.queries import GetNode
+from catalog.node.lookups import Lookups
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import open_agent
@@ -25,8 +26,8 @@ async def agent():
     )
     async with open_agent(config) as agent:
         await agent.wait_leader()
-        while (found := await agent.ask(GetNode("n1"))).value is None:
-            await agent.ask(GetNode("n1", after=found.index))
+        while (found := await agent.call(Lookups.node, "n1")).value is None:
+            await agent.call(Lookups.node, "n1", ReadOptions(after=found.index))
         yield agent
 
 

@@ -292,3 +292,12 @@ async def test_new_tags_do_not_remove_the_checks_of_a_service(web):
 
     (check,) = (await web.get("health/checks/web")).json()
     assert ("warning", ["new"]) == (check["Status"], check["ServiceTags"])
+
+
+async def test_an_output_that_is_no_unicode_is_refused(web):
+    """The agent could never write it to the catalog."""
+    await web.put("agent/check/register", json={"Name": "ttl", "TTL": "60s"})
+    body = rb'{"Status": "passing", "Output": "\ud800"}'
+
+    assert 400 == (await web.put("agent/check/update/ttl", content=body)).status_code
+    assert "" == (await web.get("agent/checks")).json()["ttl"]["Output"]

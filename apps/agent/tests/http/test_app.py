@@ -11,10 +11,9 @@ import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from catalog import AgentConfig
-from catalog.members import MemberHealth
+from catalog import AgentConfig, Catalog
 from catalog.errors import ConfigError
-from catalog.rpc.request import Request
+from catalog.members import MemberHealth
 from catalog_agent.http.app import ROUTES, build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import open_agent
@@ -223,16 +222,16 @@ async def test_pretty_json_is_indented(web):
 
 
 class Silent:
-    """A catalog that refuses every request."""
+    """An `AgentAccess` that refuses every call."""
 
-    def with_token(self, _secret):
-        return self
+    nursery = random = None
+    is_remote = False
 
-    def at(self, datacenter: str) -> Silent:
-        """Return the same catalog for every data centre."""
-        return self
+    def default_token(self) -> str:
+        raise ValueError("asked")
 
-    async def ask(self, request: Request[object]) -> object:
+    @property
+    def servers(self) -> object:
         raise ValueError("asked")
 
 
@@ -273,7 +272,7 @@ def test_no_request_causes_an_internal_error(path, part, method, query, body):
     url = path.split("{", maxsplit=1)[0] + ("" if "{" not in path else part)
 
     async def call() -> httpx.Response:
-        site = Site(Silent(), "n1", "dc1")  # type: ignore[arg-type]
+        site = Site(Catalog(Silent()), "n1", "dc1")  # type: ignore[arg-type]
         transport = httpx.ASGITransport(build_app(site))
         async with httpx.AsyncClient(transport=transport) as client:
             with trio.fail_after(5):

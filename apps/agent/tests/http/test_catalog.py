@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 import trio
 
-from catalog.features.services.queries import GetNode
+from catalog.node.lookups import Lookups
 from catalog.node.reconcile import SERVERS
 
 CATALOG_SERVICE = {
@@ -142,13 +142,13 @@ async def test_deregistration_removes_a_check_a_service_or_the_node(web):
 
 async def test_an_agents_node_keeps_its_role(agent, web):
     """A server stays a server, with its ID, if its node is registered again."""
-    before = await agent.ask(GetNode("n1"))
+    before = await agent.call(Lookups.node, "n1")
     await register(web, Node="n1", Address="127.0.0.1", NodeMeta={"k": "v"})
 
     found = (await web.get("catalog/nodes?filter=Meta.k==v")).json()
 
     assert ["n1"] == [one["Node"] for one in found]
-    node = (await agent.ask(GetNode("n1"))).value.node
+    node = (await agent.call(Lookups.node, "n1")).value.node
     assert (before.value.node.role, before.value.node.id) == (node.role, node.id)
 
 

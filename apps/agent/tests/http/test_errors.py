@@ -11,6 +11,8 @@ from catalog.errors import (
     NotRegistered,
     Overloaded,
     ProtocolError,
+    Refusal,
+    Refused,
 )
 from catalog_agent.http.errors import http_error_of
 
@@ -24,6 +26,8 @@ from catalog_agent.http.errors import http_error_of
         (Indeterminate("x"), 500),
         (NotRegistered("x"), 404),
         (ProtocolError("x"), 500),
+        (Refused("x"), 500),
+        (Refused("x", Refusal.DENIED), 403),
         (ValueError("x"), 400),
         (TypeError("x"), 400),
     ],

@@ -8,12 +8,9 @@ import pytest
 import trio
 
 from catalog import Service, Status, TtlCheck
-from catalog.features.kv.commands import Acquire
-from catalog.features.services.commands import SetCheck
-from catalog.features.sessions.table import CreateSession
+from catalog.registry.services.part import Services
 from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.transactions import Batch
-from catalog.store.write import Write
+from catalog.registry.steps import Acquire, CreateSession
 from catalog_agent.cli import main
 from catalog_agent.cli.monitoring import fitted, screen
 
@@ -28,7 +25,7 @@ async def agent(agent):
 
 
 async def set_status(agent, status, output="refused"):
-    await agent.ask(Write(SetCheck("n1", "web-2", status, output)))
+    await agent.do(Services.set_check, "n1", "web-2", status, output)
 
 
 async def test_the_command_and_the_endpoint_return_the_same_history(agent, web, capsys):
@@ -89,7 +86,7 @@ async def test_a_lock_has_times_and_its_expiry_a_cause(agent, web, eventually):
     assert lock["since_ms"] + 600_000 < lock["ends_ms"]
 
     brief = CreateSession(SessionRecord("brief", "n1", ttl=0.05))
-    await agent.ask(Write(Batch([brief, Acquire("other", b"", "brief")])))
+    await agent.transact([brief, Acquire("other", b"", "brief")])
 
     async def has_expired() -> bool:
         return "did not renew" in (await web.get("history?kind=lock&search=other")).text

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
-from catalog.features.services.commands import require_node
+from catalog.registry.services.part import Services
 
 KEYS = {
     "ID",
@@ -45,12 +45,12 @@ async def test_a_session_has_consuls_fields_and_defaults(web):
 
 async def test_a_session_waits_until_its_own_agent_is_in_the_catalog(web, monkeypatch):
     """Consul's Go client takes a lock just after the first election. Another node must exist."""
-    lookups = count()
+    lookups, read_node = count(), Services.read_node
 
-    def appears_late(db, name):
-        return require_node(db, name if next(lookups) else "not-yet")
+    def appears_late(services, name):
+        return read_node(services, name if next(lookups) else "not-yet")
 
-    monkeypatch.setattr("catalog.features.sessions.table.require_node", appears_late)
+    monkeypatch.setattr(Services, "read_node", appears_late)
 
     assert await create(web)
     assert 500 == (await web.put("session/create", json={"Node": "nobody"})).status_code

@@ -19,17 +19,14 @@ import trio
 from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
-from catalog import Catalog, Consistency, Unavailable
-from catalog.members import MemberHealth, Members, Role
+from catalog import Catalog, Consistency, ReadOptions, Unavailable
+from catalog.client.subscriptions import answer_of
+from catalog.members import MemberHealth, Role
+from catalog.node.lookups import Lookups
+from catalog.operator import Wan
 from catalog.registry.services.checks import Status
-from catalog.features.services.queries import (
-    GetNode,
-    Lookup,
-    Nodes,
-    answer_of,
-)
 from catalog.registry.services.values import GOSSIP, Instance, NodeView
-from catalog.wan.requests import Datacenters
+from catalog.servers.options import STALE
 from catalog_agent.dns.names import (
     AddressName,
     Apex,
@@ -45,7 +42,7 @@ from catalog_agent.dns.names import (
 from catalog_agent.dns.records import Record
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.dns.zone import Endpoint, Zone
-from catalog_agent.features.queries.requests import ExecuteQuery, result_of
+from catalog_agent.features.queries import QueryExecution, result_of
 
 CACHED_SECONDS_MAX: Final = 3 * 86400.0
 """Greatest age of the agent's copy of a service, with `use_cache`."""
@@ -117,7 +114,7 @@ class ReverseIndex:
         return sorted(self._names.get(address, ()))
 
     async def _read(self) -> None:
-        views = (await self._catalog.ask(Nodes(consistency=Consistency.STALE))).value
+        views = await self._catalog.nodes(consistency=Consistency.STALE)
         nodes: dict[str, set[tuple[str, str]]] = {}
         services: dict[str, set[tuple[str, str]]] = {}
         for view in views:
@@ -146,7 +143,8 @@ class Resolver:
         self._zone = zone
         self._settings = settings
         self._random = random
-        self._max_age = CACHED_SECONDS_MAX if settings.use_cache else None
+        max_age = CACHED_SECONDS_MAX if settings.use_cache else None
+        self._options = ReadOptions(Consistency.STALE, max_age=max_age)
         self._prepared: dict[Hashable, Prepared] = {}
         self._reverse = ReverseIndex(catalog)
         self._others: dict[str, Resolver] = {}
@@ -156,7 +154,7 @@ class Resolver:
         """Return the resolver of a data centre; `None`: there is no such data centre."""
         if datacenter.lower() in ("", self._zone.datacenter.lower()):
             return self
-        for known in await self._catalog.ask(Datacenters()):
+        for known in await self._catalog.call(Wan.datacenters):
             if known.name.lower() == datacenter.lower():
                 return self._others.setdefault(known.name, self._at(known.name))
         return None
@@ -207,7 +205,7 @@ class Resolver:
     async def _apex(self, kind: RdataType) -> list[Record]:
         if kind not in (RdataType.NS, RdataType.ANY):
             return []
-        members = await self._catalog.ask(Members())
+        members = await self._catalog.members()
         servers = [
             Endpoint(member.name, member.address.rpartition(":")[0].strip("[]"))
             for member in members
@@ -220,13 +218,15 @@ class Resolver:
         """Find a node; one with gossip instances needs no server, since SRV records point to it."""
         if not self._is_remote:
             with suppress(Unavailable):
-                if view := (await self._catalog.ask(GetNode(name, replication=GOSSIP))).value:
-                    return view
-        return (await self._catalog.ask(GetNode(name, consistency=Consistency.STALE))).value
+                reply = await self._catalog.call(Lookups.node, name, replication=GOSSIP)
+                if reply.value is not None:
+                    return reply.value
+        return (await self._catalog.call(Lookups.node, name, STALE)).value
 
     async def _service(self, name: str, tag: str | None, kind: RdataType) -> Found | None:
-        request = Lookup(name, healthy=False, consistency=Consistency.STALE, max_age=self._max_age)
-        answer = answer_of(await self._catalog.ask(request))
+        answer = answer_of(
+            await self._catalog.call(Lookups.lookup, name, self._options, healthy=False)
+        )
         instances = answer.instances
         if not instances:
             return None
@@ -263,8 +263,8 @@ class Resolver:
         return prepared
 
     async def _query(self, name: str, kind: RdataType, client: str) -> Found | None:
-        request = ExecuteQuery(name, address=client, consistency=Consistency.STALE)
-        result = result_of(await self._catalog.ask(request))
+        reply = await self._catalog.call(QueryExecution.execute, name, STALE, address=client)
+        result = result_of(reply)
         if result is None or not result.instances:
             return None
         instances = result.instances

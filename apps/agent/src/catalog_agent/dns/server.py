@@ -28,8 +28,8 @@ from dns.rdatatype import RdataType
 from catalog import Catalog
 from catalog.config.addresses import parse_address
 from catalog.errors import CatalogError, StartError, Unavailable
-from catalog.extend import take_turn
-from catalog.rpc.request import CALLER_ADDRESS
+from catalog.port.offers import CALLER_ADDRESS
+from catalog.turns import take_turn
 from catalog_agent.dns.cache import Cache
 from catalog_agent.dns.datagrams import DatagramSocket, Query
 from catalog_agent.dns.names import (

@@ -3,41 +3,38 @@
 from __future__ import annotations
 
 import logging
-from typing import TypeVar
+from typing import Any
 
 from catalog import Agent, Catalog, RunningNode
-from catalog.api import ScopedCatalog
-from catalog.node.access.control import AccessControl
-from catalog.client.base import Scoped
-from catalog.rpc.request import Request
-from catalog.unchecked import evolve_unchecked
+from catalog.port.offers import AgentCall
 
 log = logging.getLogger("catalog")
-
-T = TypeVar("T")
 
 
 def for_dns(agent: Agent) -> Catalog:
     """Return an agent's catalog with the token for DNS."""
-    return ScopedCatalog(ForDns(agent.node))
+    return Catalog(DnsAccess(agent.node))
 
 
-class ForDns(Scoped):
-    """Adds the agent's present DNS token to each request, and logs once if it hides names."""
+class DnsAccess:
+    """An `AgentAccess` with the agent's present DNS token. It logs once if that hides names."""
+
+    is_remote = False
 
     def __init__(self, node: RunningNode) -> None:
-        super().__init__(node)
-        self._access = node.part(AccessControl)
+        self.nursery, self.random, self.servers = node.nursery, node.random, node.servers
+        self._node = node
         self._warned = False
 
-    async def ask(self, request: Request[T]) -> T:
-        """See `Registry.ask`."""
-        token = self._access.tokens.dns
-        answer: T = await self._inner.ask(
-            evolve_unchecked(request, acl_token=token) if token else request
-        )
+    def default_token(self) -> str:
+        """See `AgentAccess`."""
+        return self._node.access.tokens.dns
+
+    async def answer(self, call: AgentCall) -> Any:
+        """See `AgentAccess`."""
+        answer = await self._node.answer(call)
         if not self._warned and (
-            (self._access.denies and not token) or getattr(answer, "filtered", False)
+            (self._node.access.denies and not call.token) or getattr(answer, "filtered", False)
         ):
             self._warned = True
             log.warning(

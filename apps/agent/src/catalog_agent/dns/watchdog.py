@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from catalog import Catalog, CatalogError
-from catalog.members import Members, Role
-from catalog.features.services.queries import GossipServices
+from catalog.members import Role
+from catalog.node.lookups import Lookups
 
 GRACE_SECONDS: Final = 0.1
 """The time that each lookup gets in any case, and the interval of the checks."""
@@ -45,13 +45,12 @@ class Watchdog:
         self._is_running = False
 
     async def _cancel_hopeless(self, lookups: dict[trio.CancelScope, str | None]) -> None:
-        members = await self._catalog.ask(Members())
+        members = await self._catalog.members()
         if any(one.role is Role.SERVER and one.health.alive for one in members):
             return
-        local = (await self._catalog.ask(GossipServices())).value
+        local = await self._catalog.call(Lookups.gossip_services)
         if local is None:
             return  # no name needs a server
-        names = {one.lower() for one in local}
         for scope, name in lookups.items():
-            if name not in names:
+            if name not in local:
                 scope.cancel()

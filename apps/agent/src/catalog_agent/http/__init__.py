@@ -11,7 +11,7 @@ For every request:
     app          the routes, one line each, and the way to their handlers
     endpoint     a request as its handler sees it
     options      parameters that all reads share: consistency, blocking, filter
-    registry     reads and writes of the catalog, as all handlers make them
+    registry     the options and headers of reads, and the results of conditional writes
     errors       the status and text for each exception
     responses    JSON, headers and errors as Consul's clients expect them
 

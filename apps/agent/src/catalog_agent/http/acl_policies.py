@@ -10,8 +10,7 @@ import uuid
 
 import trio
 
-from catalog.features.acl.requests import Policies, Roles
-from catalog.features.acl.tables import DeletePolicy, DeleteRole, SetPolicy, SetRole
+from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import AccessRole, Policy
 from catalog_agent.http.acl_json import (
     TEMPLATES,
@@ -22,7 +21,7 @@ from catalog_agent.http.acl_json import (
     role_json,
     template_json,
 )
-from catalog_agent.http.acl_tokens import change, id_of
+from catalog_agent.http.acl_tokens import change, deleted, id_of, policy_names
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
@@ -34,7 +33,7 @@ from catalog_agent.http.responses import Response
 
 async def policies(call: HttpRequest) -> Response:
     """Return all policies without their rules."""
-    found, headers = await read(call, Policies())
+    found, headers = await read(call, Tokens.policies)
     listed = [policy_json(one, rules=False) for one in found]
     return call.json(listed, headers=headers)
 
@@ -45,7 +44,7 @@ async def policy(call: HttpRequest) -> Response:
 
 
 async def _policy(call: HttpRequest, wanted: str) -> Response:
-    found, headers = await read(call, Policies(wanted))
+    found, headers = await read(call, Tokens.policies, wanted)
     if not found:
         raise HttpError(404, f"Requested policy does not exist: {wanted}")
     return call.json(policy_json(found[0]), headers=headers)
@@ -78,14 +77,13 @@ async def _set_policy(
         )
 
     new = await trio.to_thread.run_sync(parse)  # long rules take half a second
-    await change(call, SetPolicy(new, cas=cas))
+    await change(call.catalog.do(Tokens.set_policy, new, cas))
     return await _policy(call, new.id)
 
 
 async def delete_policy(call: HttpRequest) -> Response:
     """Delete a policy."""
-    await change(call, DeletePolicy(id_of(call)))
-    return call.json(True)
+    return await deleted(call, Tokens.delete_policy)
 
 
 # Roles.
@@ -93,8 +91,8 @@ async def delete_policy(call: HttpRequest) -> Response:
 
 async def roles(call: HttpRequest) -> Response:
     """Return all roles."""
-    found, headers = await read(call, Roles())
-    names = {one.id: one.name for one in (await call.ask(Policies())).value}
+    found, headers = await read(call, Tokens.roles)
+    names = await policy_names(call)
     return call.json([role_json(one, names) for one in found], headers=headers)
 
 
@@ -104,10 +102,10 @@ async def role(call: HttpRequest) -> Response:
 
 
 async def _role(call: HttpRequest, wanted: str) -> Response:
-    found, headers = await read(call, Roles(wanted))
+    found, headers = await read(call, Tokens.roles, wanted)
     if not found:
         raise HttpError(404, f"Requested role does not exist: {wanted}")
-    names = {one.id: one.name for one in (await call.ask(Policies())).value}
+    names = await policy_names(call)
     return call.json(role_json(found[0], names), headers=headers)
 
 
@@ -132,14 +130,13 @@ async def _set_role(call: HttpRequest, role_id: str, *, cas: int | None = None) 
         links_of(fields, "Policies"),
         identities_of(fields),
     )
-    await change(call, SetRole(new, cas=cas))
+    await change(call.catalog.do(Tokens.set_role, new, cas))
     return await _role(call, new.id)
 
 
 async def delete_role(call: HttpRequest) -> Response:
     """Delete a role."""
-    await change(call, DeleteRole(id_of(call)))
-    return call.json(True)
+    return await deleted(call, Tokens.delete_role)
 
 
 # Templates.
@@ -147,23 +144,23 @@ async def delete_role(call: HttpRequest) -> Response:
 
 async def templates(call: HttpRequest) -> Response:
     """Return the policies that stand for identities, by name."""
-    await call.ask(Policies())  # it takes the same permission
+    await call.catalog.read(Tokens.policies)  # it takes the same permission
     return call.json({name: template_json(name) for name in TEMPLATES})
 
 
 async def template(call: HttpRequest) -> Response:
     """Return one policy template."""
-    await call.ask(Policies())
+    await call.catalog.read(Tokens.policies)
     return call.json(template_json(call.part("name", missing="Missing template name")))
 
 
 async def preview(call: HttpRequest) -> Response:
     """Return the policy that a template makes for a name."""
-    await call.ask(Policies())
+    await call.catalog.read(Tokens.policies)
     name = (await read_fields(call)).text("Name")
     return call.json(preview_json(call.part("name", missing="Missing template name"), name))
 
 
 def _id_or_name(call: HttpRequest) -> str:
     named = "name" in call.parts
-    return call.part("name", missing="Missing name") if named else id_of(call)
+    return call.name("name", missing="Missing name") if named else id_of(call)

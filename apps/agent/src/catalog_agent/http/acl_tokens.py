@@ -4,32 +4,19 @@ from __future__ import annotations
 
 import time
 import uuid
+from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn
 
 from attrs import evolve
 
-from catalog.extend import HIDDEN, Access
-from catalog.features.acl.requests import (
-    AgentToken,
-    Authorize,
-    Bootstrap,
-    ChangeAccess,
-    Policies,
-    Question,
-    ResolveToken,
-    Roles,
-    SetAgentToken,
-    Tokens,
-)
-from catalog.features.acl.tables import (
-    UNKNOWN_ACCESS,
-    AccessCommand,
-    DeletePolicy,
-    DeleteRole,
-    DeleteToken,
-    SetToken,
-)
-from catalog.registry.access.values import EVERYWHERE, ResolvedToken, Token
+from catalog import Refused
+from catalog.needs import HIDDEN, Access
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog.node.access.server import AccessServer
+from catalog.registry.access.authorizer import permissions_of
+from catalog.registry.access.part import UNKNOWN_ACCESS, Tokens
+from catalog.registry.access.rules import NAMED, UNNAMED
+from catalog.registry.access.values import ResolvedToken, Token
 from catalog_agent.http.acl_json import (
     identities_of,
     links_of,
@@ -39,13 +26,15 @@ from catalog_agent.http.acl_json import (
     token_json,
 )
 from catalog_agent.http.bodies import Fields, read_fields, read_list
-from catalog_agent.http.endpoint import HttpRequest
+from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.registry import read
 from catalog_agent.http.responses import Response, read_headers
 
 TTL_SECONDS: Final = (60.0, 86400.0)
 """The shortest and the longest life of a token that expires, as in Consul."""
+QUESTIONS_MAX: Final = 64
+"""Questions in one request for `authorize`, as in Consul."""
 FILTERS: Final = ("policy", "role", "authmethod", "servicename")
 AGENT_TOKENS: Final = {one.value: one for one in AgentToken} | {
     "acl_token": AgentToken.DEFAULT,
@@ -63,10 +52,9 @@ AGENT_TOKENS: Final = {one.value: one for one in AgentToken} | {
 async def bootstrap(call: HttpRequest) -> Response:
     """Create the first token."""
     secret = (await read_fields(call)).text("BootstrapSecret")
-    created = await call.ask(Bootstrap(secret and _uuid(secret, "BootstrapSecret")))
-    resolved = await call.site.catalog.ask(
-        ResolveToken(acl_token=created.secret, datacenter=call.datacenter)
-    )
+    secret = secret and _uuid(secret, "BootstrapSecret")
+    created = await call.catalog.call(AccessServer.bootstrap, secret)
+    resolved = await call.catalog.with_token(created.secret).read(Tokens.inspect)
     return call.json(_resolved_json(resolved))
 
 
@@ -75,12 +63,12 @@ async def tokens(call: HttpRequest) -> Response:
     given = [name for name in FILTERS if call.text(name)]
     if len(given) > 1:
         raise HttpError(400, f"can only filter by one of {', '.join(FILTERS)}")
-    found, headers = await read(call, Tokens())
+    found, headers = await read(call, Tokens.tokens)
     if given:
         kind, wanted = given[0], call.text(given[0])
         found = tuple(one for one in found if _has(one, kind, wanted))
-    names = {one.id: one.name for one in (await call.ask(Policies())).value}
-    names |= {one.id: one.name for one in (await call.ask(Roles())).value}
+    names = await policy_names(call)
+    names |= {one.id: one.name for one in (await call.catalog.read(Tokens.roles)).value}
     return call.json([token_json(one, names) for one in found], headers=headers)
 
 
@@ -98,7 +86,7 @@ def _has(one: Token, kind: str, wanted: str) -> bool:
 
 async def self_(call: HttpRequest) -> Response:
     """Return the token with which the request is made."""
-    resolved = await call.ask(ResolveToken(valid_in=EVERYWHERE))
+    resolved = await call.catalog.read(Tokens.inspect)
     index = resolved.token.modify_index
     headers = read_headers(index=index, known_leader=True, last_contact=0.0, effective="leader")
     return call.json(_resolved_json(resolved), headers=headers)
@@ -106,8 +94,8 @@ async def self_(call: HttpRequest) -> Response:
 
 async def token(call: HttpRequest) -> Response:
     """Return a token; `?expanded`: with the rules of all its policies."""
-    _, headers = await read(call, Tokens(id_of(call)))  # waits, if this is a blocking query
-    resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
+    _, headers = await read(call, Tokens.tokens, id_of(call))  # waits, if this is a blocking query
+    resolved = await call.catalog.read(Tokens.inspect, id_of(call))
     body = _resolved_json(resolved)
     if call.has("expanded"):
         body |= {
@@ -136,7 +124,7 @@ async def create_token(call: HttpRequest) -> Response:
 async def update_token(call: HttpRequest) -> Response:
     """Replace the description and the links of a token."""
     accessor, fields = id_of(call), await read_fields(call)
-    old = (await call.ask(ResolveToken(accessor))).token
+    old = (await call.catalog.read(Tokens.inspect, accessor)).token
     secret = fields.text("SecretID")
     if old.secret == HIDDEN:  # the caller may only read tokens; the servers will say so
         old = evolve(old, secret=str(uuid.uuid4()))
@@ -147,7 +135,7 @@ async def update_token(call: HttpRequest) -> Response:
 
 async def clone(call: HttpRequest) -> Response:
     """Create a token with the links of another one."""
-    resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
+    resolved = await call.catalog.read(Tokens.inspect, id_of(call))
     old, existing = resolved.token, _names(resolved)
     new = evolve(
         old,
@@ -162,8 +150,8 @@ async def clone(call: HttpRequest) -> Response:
 
 
 async def _set_token(call: HttpRequest, new: Token, *, cas: int | None = None) -> Response:
-    await change(call, SetToken(new, cas=cas))
-    return call.json(_resolved_json(await call.ask(ResolveToken(new.accessor, EVERYWHERE))))
+    await change(call.catalog.do(Tokens.set_token, new, cas))
+    return call.json(_resolved_json(await call.catalog.read(Tokens.inspect, new.accessor)))
 
 
 def _linked(one: Token, fields: Fields) -> Token:
@@ -196,8 +184,7 @@ def _expiry(fields: Fields) -> float | None:
 
 async def delete_token(call: HttpRequest) -> Response:
     """Delete a token, but not the one with which the request is made."""
-    await change(call, DeleteToken(id_of(call)))
-    return call.json(True)
+    return await deleted(call, Tokens.delete_token)
 
 
 def _resolved_json(resolved: ResolvedToken) -> dict[str, object]:
@@ -215,7 +202,7 @@ def _names(resolved: ResolvedToken) -> dict[str, str]:
 
 async def replication(call: HttpRequest) -> Response:
     """Say that nothing is replicated: other data centres ask the primary one."""
-    await call.ask(ResolveToken())  # fails if access control is disabled
+    await call.catalog.read(Tokens.resolve)  # fails if access control is disabled
     return call.json(
         {
             "Enabled": False,
@@ -234,29 +221,35 @@ async def replication(call: HttpRequest) -> Response:
 
 async def login(call: HttpRequest) -> NoReturn:
     """Refuse logins, auth methods and binding rules, which do not exist here."""
-    await call.ask(ResolveToken())
+    await call.catalog.read(Tokens.resolve)
     raise HttpError(501, "auth methods are not supported: create a token, or a role")
 
 
 async def authorize(call: HttpRequest) -> Response:
     """Return for each question whether the token may do it."""
     asked = await read_list(call, "Request")
-    questions = tuple(
-        Question(one.text("Resource"), Access(one.text("Access")), one.text("Segment"))
-        for one in asked
-    )
-    verdicts = await call.ask(Authorize(questions))
+    if len(asked) > QUESTIONS_MAX:
+        raise HttpError(400, f"{len(asked)} questions; at most {QUESTIONS_MAX} are answered")
+    questions = [_question(one) for one in asked]
+    permissions = permissions_of(await call.catalog.read(Tokens.resolve))
     return call.json(
         [
             {
-                "Resource": question.resource,
-                "Access": question.access.value,
-                **({"Segment": question.name} if question.name else {}),
-                "Allow": verdict.allowed,
+                "Resource": resource,
+                "Access": access.value,
+                **({"Segment": name} if name else {}),
+                "Allow": permissions.decide(resource, access, name).allowed,
             }
-            for question, verdict in zip(questions, verdicts, strict=True)
+            for resource, access, name in questions
         ]
     )
+
+
+def _question(fields: Fields) -> tuple[str, Access, str]:
+    resource, known = fields.text("Resource"), sorted((*NAMED, *UNNAMED))
+    if resource not in known:
+        raise HttpError(400, f"{resource!r:.300} is not a resource; there are: {', '.join(known)}")
+    return resource, Access(fields.text("Access")), fields.text("Segment")
 
 
 async def set_agent_token(call: HttpRequest) -> Response:
@@ -265,17 +258,29 @@ async def set_agent_token(call: HttpRequest) -> Response:
     kind = AGENT_TOKENS.get(name)
     if kind is None:
         raise HttpError(404, f"Token {name!r} is unknown")
-    await call.ask(SetAgentToken(kind, (await read_fields(call)).text("Token")))
+    secret = checked_name((await read_fields(call)).text("Token"))
+    await call.catalog.call(AgentTokens.set, kind, secret)
     return Response()
 
 
-async def change(call: HttpRequest, command: AccessCommand) -> None:
-    """Change a token, a policy or a role; raise `HttpError` if that is refused."""
-    applied = await call.ask(ChangeAccess(command))
-    if not applied.ok:
-        deleted = isinstance(command, DeletePolicy | DeleteRole | DeleteToken)
-        missing = applied.refusal == UNKNOWN_ACCESS and deleted
-        raise HttpError(404 if missing else 400, applied.detail)
+async def policy_names(call: HttpRequest) -> dict[str, str]:
+    """Return the names of all policies by ID."""
+    return {one.id: one.name for one in (await call.catalog.read(Tokens.policies)).value}
+
+
+async def change(write: Awaitable[int], *, if_unknown: int = 400) -> None:
+    """Await the change of a token, a policy or a role; raise `HttpError` if it is refused."""
+    try:
+        await write
+    except Refused as refused:
+        status = if_unknown if refused.code == UNKNOWN_ACCESS else 400
+        raise HttpError(status, refused.detail) from None
+
+
+async def deleted(call: HttpRequest, command: Callable[[Tokens, str], int]) -> Response:
+    """Delete the token, policy or role that the path names."""
+    await change(call.catalog.do(command, id_of(call)), if_unknown=404)
+    return call.json(True)
 
 
 def id_of(call: HttpRequest) -> str:

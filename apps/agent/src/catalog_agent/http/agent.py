@@ -11,24 +11,13 @@ import trio
 from attrs import evolve
 
 from catalog.errors import NotRegistered
-from catalog.node.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE
-from catalog.features.local.requests import (
-    Deregister,
-    DeregisterLocalCheck,
-    LocalCheck,
-    LocalChecks,
-    LocalService,
-    LocalServices,
-    Maintain,
-    Register,
-    RegisterLocalCheck,
-    Report,
-)
+from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.node.local.registrar import Registrar
+from catalog.node.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE, LocalCheck
 from catalog.registry.services.checks import Status
 from catalog.registry.services.values import Service
-from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog_agent.http.bodies import read_fields
-from catalog_agent.http.endpoint import HttpRequest
+from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_of, service_of
 from catalog_agent.http.options import parse_bool
@@ -49,7 +38,7 @@ UPDATES: Final = {status.value: status for status in Status}
 async def services(call: HttpRequest) -> Response:
     """Return the agent's services by ID."""
     passes = filter_of(call, SERVICE_FIELDS)
-    found = [_service_json(call, one) for one in await call.ask(LocalServices())]
+    found = [_service_json(call, one) for one in await call.catalog.call(Registrar.services)]
     return call.json({one["ID"]: one for one in filter(passes, found)})
 
 
@@ -82,7 +71,7 @@ async def _service(
     call: HttpRequest, *, unlike: Service | None = None, wait: float = INTERVAL_SECONDS_MIN
 ) -> Service:
     service_id = call.part("service", missing=MISSING_SERVICE)
-    found = await call.ask(LocalService(service_id, unlike, wait))
+    found = await call.catalog.call(Registrar.service, service_id, unlike, wait)
     if found is None:
         raise HttpError(404, f"unknown service ID: {service_id}")
     return found
@@ -93,13 +82,13 @@ async def register_service(call: HttpRequest) -> Response:
     new = service_of(await read_fields(call))
     replace = call.flag("replace-existing-checks")
     if not replace:
-        new = _with_checks_of(await call.ask(LocalService(new.id)), new)
-    await call.ask(Register(new))
+        new = _with_checks_of(await call.catalog.call(Registrar.service, new.id), new)
+    await call.catalog.call(Registrar.register, new)
     if replace:
-        for one in await call.ask(LocalChecks()):
+        for one in await call.catalog.call(Registrar.checks):
             ours = one.service is not None and one.service.id == new.id
             if ours and one.state.id not in new.named_checks():
-                await call.ask(DeregisterLocalCheck(one.state.id))
+                await call.catalog.call(Registrar.deregister_check, one.state.id)
     return Response()
 
 
@@ -113,13 +102,13 @@ def _with_checks_of(old: Service | None, new: Service) -> Service:
 
 async def deregister_service(call: HttpRequest) -> Response:
     """Remove a service with its checks."""
-    await call.ask(Deregister(call.part("service", missing=MISSING_SERVICE)))
+    await call.catalog.call(Registrar.deregister, call.name("service", missing=MISSING_SERVICE))
     return Response()
 
 
 async def maintain_service(call: HttpRequest) -> Response:
     """Enable or disable the maintenance mode of a service."""
-    return await _maintain(call, call.part("service", missing=MISSING_SERVICE))
+    return await _maintain(call, call.name("service", missing=MISSING_SERVICE))
 
 
 async def maintain_node(call: HttpRequest) -> Response:
@@ -131,8 +120,8 @@ async def _maintain(call: HttpRequest, service_id: str) -> Response:
     enable = call.text("enable")
     if not enable:
         raise HttpError(400, "Missing value for enable")
-    wanted = Maintain(service_id, parse_bool(enable, what="enable"), call.text("reason"))
-    await call.ask(wanted)
+    wanted, reason = parse_bool(enable, what="enable"), call.text("reason")
+    await call.catalog.call(Registrar.maintain, service_id, enable=wanted, reason=reason)
     return Response()
 
 
@@ -142,7 +131,7 @@ async def _maintain(call: HttpRequest, service_id: str) -> Response:
 async def checks(call: HttpRequest) -> Response:
     """Return the agent's checks by ID, except `serfHealth`."""
     passes = filter_of(call, CHECK_FIELDS)
-    found = [_check_json(call, one) for one in await call.ask(LocalChecks())]
+    found = [_check_json(call, one) for one in await call.catalog.call(Registrar.checks)]
     return call.json({one["CheckID"]: one for one in filter(passes, found)})
 
 
@@ -159,13 +148,13 @@ async def register_check(call: HttpRequest) -> Response:
     new = check_of(fields)
     if not new.id:
         new = evolve(new, id=name)
-    await call.ask(RegisterLocalCheck(new, fields.text("ServiceID")))
+    await call.catalog.call(Registrar.register_check, new, checked_name(fields.text("ServiceID")))
     return Response()
 
 
 async def deregister_check(call: HttpRequest) -> Response:
     """Remove a check."""
-    await call.ask(DeregisterLocalCheck(call.part("check", missing=MISSING_CHECK)))
+    await call.catalog.call(Registrar.deregister_check, call.name("check", missing=MISSING_CHECK))
     return Response()
 
 
@@ -194,11 +183,11 @@ async def update(call: HttpRequest) -> Response:
 
 
 async def _report(call: HttpRequest, status: Status, note: str) -> Response:
-    check_id = call.part("check", missing=MISSING_CHECK)
+    check_id = call.name("check", missing=MISSING_CHECK)
     try:
-        await call.ask(Report(check_id, status, note))
+        await call.catalog.call(Registrar.report, check_id, status, note)
     except NotRegistered:
-        if any(one.state.id == check_id for one in await call.ask(LocalChecks())):
+        if any(one.state.id == check_id for one in await call.catalog.call(Registrar.checks)):
             raise HttpError(500, f"CheckID {check_id!r} does not have associated TTL") from None
         raise
     return Response()
@@ -210,7 +199,7 @@ async def _report(call: HttpRequest, status: Status, note: str) -> Response:
 async def health_by_id(call: HttpRequest) -> Response:
     """Return the health of one service, also as the status of the response."""
     service_id = call.part("service", missing=MISSING_SERVICE)
-    found = await call.ask(LocalService(service_id))
+    found = await call.catalog.call(Registrar.service, service_id)
     if found is None:
         unknown = {"AggregatedStatus": Status.CRITICAL.value, "Service": None, "Checks": None}
         return _text_or_json(call, 404, f"ServiceId {service_id} not found", unknown)
@@ -222,7 +211,7 @@ async def health_by_id(call: HttpRequest) -> Response:
 async def health_by_name(call: HttpRequest) -> Response:
     """Return the health of all services of one name; the worst decides the status."""
     name = call.part("service", missing="Missing service name")
-    found = [one for one in await call.ask(LocalServices()) if one.name == name]
+    found = [one for one in await call.catalog.call(Registrar.services) if one.name == name]
     if not found:
         return _text_or_json(call, 404, f"ServiceName {name} Not Found", [])
     entries = [await _health(call, one) for one in found]
@@ -240,7 +229,7 @@ def _text_or_json(call: HttpRequest, status: int, text: str, body: object) -> Re
 async def _health(call: HttpRequest, of: Service) -> Json:
     found = [
         one
-        for one in await call.ask(LocalChecks())
+        for one in await call.catalog.call(Registrar.checks)
         if one.service is None or one.service.id == of.id
     ]
     maintenance = (NODE_MAINTENANCE, SERVICE_MAINTENANCE + of.id)

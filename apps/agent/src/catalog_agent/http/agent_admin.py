@@ -5,24 +5,11 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from catalog.members import (
-    AgentInfo,
-    ForceLeave,
-    Info,
-    InspectAgent,
-    JoinGossip,
-    Leave,
-    Member,
-    MemberHealth,
-    Members,
-    Metrics,
-    Reload,
-    Role,
-)
 from catalog.config import PORT, PORT_WAN
 from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError
-from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
+from catalog.members import AgentInfo, Member, MemberHealth, Role
+from catalog.operator import AgentControl, AgentStatus, Membership, Wan
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http.endpoint import HttpRequest, Site
 from catalog_agent.http.errors import HttpError
@@ -63,10 +50,10 @@ async def members(call: HttpRequest) -> Response:
     """Return the agents that gossip knows; `?wan`: the servers of all data centres."""
     passes = filter_of(call, MEMBER_FIELDS)
     if call.flag("wan"):
-        known = await call.ask(Datacenters())
+        known = await call.catalog.call(Wan.datacenters)
         found = tuple(server.member for one in known for server in one.servers)
     else:
-        found = await call.ask(Members())
+        found = await call.catalog.call(Membership.members)
     return call.json(list(filter(passes, map(_member, found))))
 
 
@@ -94,7 +81,7 @@ def _member(one: Member) -> dict[str, Any]:
 
 async def self_(call: HttpRequest) -> Response:
     """Return the agent's settings, its statistics, and itself as a member."""
-    details = await call.ask(InspectAgent())
+    details = await call.catalog.call(AgentStatus.inspect)
     info, me = details.info, details.member
     address = f"tcp://{info.address}"
     return call.json(
@@ -157,30 +144,30 @@ def _statistics(info: AgentInfo, leader: str) -> dict[str, Any]:
 
 async def join(call: HttpRequest) -> Response:
     """Join an agent's cluster; `?wan`: the WAN pool of a server of another data centre."""
-    address, wan = call.part("address", missing="Missing address"), call.flag("wan")
+    address, wan = call.name("address", missing="Missing address"), call.flag("wan")
     if address.count(":") != 1 and "]:" not in address:  # it has no port
         address = format_address((address.strip("[]"), PORT_WAN if wan else PORT))
-    await call.ask(JoinWan((address,)) if wan else JoinGossip((address,)))
+    await call.catalog.call(Wan.join if wan else Membership.join_gossip, (address,))
     return Response()
 
 
 async def leave(call: HttpRequest) -> Response:
     """Leave the cluster; the response comes after the agent has left."""
-    await call.ask(Leave())
+    await call.catalog.call(AgentControl.leave)
     return Response()
 
 
 async def force_leave(call: HttpRequest) -> Response:
     """Treat a failed agent as one that left; `?wan`: a server, by `name.datacenter`."""
-    name = call.part("node", missing="Missing node name")
-    await call.ask(ForceLeaveWan(name) if call.flag("wan") else ForceLeave(name))
+    name = call.name("node", missing="Missing node name")
+    await call.catalog.call(Wan.force_leave if call.flag("wan") else Membership.force_leave, name)
     return Response()
 
 
 async def reload(call: HttpRequest) -> Response:
     """Read the configuration file again; without one there is nothing to do."""
     try:
-        await call.ask(Reload())
+        await call.catalog.call(AgentControl.reload)
     except ConfigError as error:
         raise HttpError(500, f"the configuration was not reloaded: {error}") from None
     except ValueError:
@@ -190,15 +177,16 @@ async def reload(call: HttpRequest) -> Response:
 
 async def version(call: HttpRequest) -> Response:
     """Return the version of the software."""
-    info = await call.ask(Info())
+    info = await call.catalog.call(AgentStatus.info)
     return call.json({"SHA": "", "BuildDate": "", "HumanVersion": info.version, "FIPS": ""})
 
 
 async def metrics(call: HttpRequest) -> Response:
     """Return a few gauges as JSON, or all metrics in the format of Prometheus."""
     if call.text("format") == "prometheus":
-        return Response((await call.ask(Metrics())).encode(), media_type=PROMETHEUS)
-    info = (await call.ask(InspectAgent())).info
+        text = await call.catalog.call(AgentControl.metrics)
+        return Response(text.encode(), media_type=PROMETHEUS)
+    info = (await call.catalog.call(AgentStatus.inspect)).info
     numbers = {
         "members": info.members,
         "services": info.services,

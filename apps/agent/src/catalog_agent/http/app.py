@@ -17,8 +17,8 @@ import trio
 from attrs import evolve
 
 from catalog import Catalog
-from catalog.errors import CatalogError
-from catalog.extend import take_turn
+from catalog.errors import CatalogError, Refused
+from catalog.turns import take_turn
 from catalog_agent.http import (
     acl_policies,
     acl_tokens,
@@ -288,7 +288,7 @@ class App:
             response = await handler(call)
         except HttpError as error:
             response = error_response(error)
-        except (CatalogError, ValueError, TypeError) as error:
+        except (CatalogError, Refused, ValueError, TypeError) as error:
             response = error_response(http_error_of(error))
         except Exception as error:
             text = f"internal error: {type(error).__name__}, see the log"

@@ -3,30 +3,35 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Iterable, Iterator
 from typing import Any, Final
 
 from attrs import evolve
 
-from catalog import Command, Consistency, Transaction
-from catalog.features.services.commands import (
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
-    RegisterCheck,
-    RegisterNode,
-    RegisterService,
-)
-from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
-from catalog.registry.services.values import Instance, NodeView
-from catalog.wan.requests import Datacenters
+from catalog import Reply
+from catalog.node.lookups import Lookups
+from catalog.operator import Wan
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import Instance, NodeView, View
+from catalog.registry.steps import RegisterCheck, RegisterNode, RegisterService, Step
+from catalog.servers.options import CURRENT, STALE
 from catalog_agent.http import field_names
 from catalog_agent.http.bodies import Fields, read_fields
-from catalog_agent.http.endpoint import HttpRequest
+from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_state_of, node_of, service_of
-from catalog_agent.http.registry import filter_of, near_of, read, respond_list, write
-from catalog_agent.http.responses import Response, in_steps
+from catalog_agent.http.registry import (
+    filter_of,
+    headers_of,
+    near_of,
+    options_of,
+    read_instances,
+    read_node,
+    read_nodes,
+    respond_list,
+    respond_once,
+)
+from catalog_agent.http.responses import Response, encode, in_steps
 from catalog_agent.http.to_json import (
     CATALOG_SERVICE_FIELDS,
     NODE_FIELDS,
@@ -49,7 +54,7 @@ async def register(call: HttpRequest) -> Response:
     if not name or not (fields.text("Address") or skip):
         raise HttpError(400, "Must provide node and address")
     new = node_of(fields, name, datacenter=call.datacenter, meta="NodeMeta")
-    steps: list[Command[Any]] = [RegisterNode(new, update=not skip, keep_identity=True)]
+    steps: list[Step] = [RegisterNode(new, update=not skip, keep_identity=True)]
     if "Service" in fields:
         service = service_of(fields.object("Service"))
         steps.append(RegisterService(name, service, keep_checks=True))
@@ -57,7 +62,8 @@ async def register(call: HttpRequest) -> Response:
     steps += [
         RegisterCheck(name, check_state_of(one, name), one.text("ServiceID")) for one in checks
     ]
-    return call.json(await write(call, Transaction(steps)))
+    await call.catalog.transact(steps)
+    return call.json(True)
 
 
 async def deregister(call: HttpRequest) -> Response:
@@ -65,16 +71,17 @@ async def deregister(call: HttpRequest) -> Response:
     fields = await read_fields(call)
     call = _addressed(call, fields)
     fields.only(field_names.DEREGISTRATION)
-    name = fields.text("Node")
+    name = checked_name(fields.text("Node"))
     if not name:
         raise HttpError(400, "Must provide node")
     service_id, check_id = fields.text("ServiceID"), fields.text("CheckID")
-    command: Command[Any] = DeregisterNode(name)
     if service_id:
-        command = DeregisterService(name, service_id)
+        await call.catalog.do(Services.deregister_service, name, checked_name(service_id))
     elif check_id:
-        command = DeregisterCheck(name, check_id)
-    return call.json(await write(call, command))
+        await call.catalog.do(Services.deregister_check, name, checked_name(check_id))
+    else:
+        await call.catalog.do(Services.deregister_node, name)
+    return call.json(True)
 
 
 def _addressed(call: HttpRequest, fields: Fields) -> HttpRequest:
@@ -87,13 +94,14 @@ def _addressed(call: HttpRequest, fields: Fields) -> HttpRequest:
 
 async def datacenters(call: HttpRequest) -> Response:
     """Return the names of the data centres, the nearest first."""
-    return call.json([one.name for one in await call.ask(Datacenters())])
+    return call.json([one.name for one in await call.catalog.call(Wan.datacenters)])
 
 
 async def nodes(call: HttpRequest) -> Response:
     """Return all nodes."""
-    request = Nodes(instances=False, near=near_of(call), node_meta=call.options.node_meta)
-    return await respond_list(call, request, iter, NODE_FIELDS, each=_node_of_view)
+    passes, meta = filter_of(call, NODE_FIELDS), call.options.node_meta
+    reply = await read_nodes(call, instances=False, near=near_of(call), node_meta=meta)
+    return await respond_list(call, reply, iter, passes, each=_node_of_view)
 
 
 def _node_of_view(view: NodeView) -> Json:
@@ -102,30 +110,30 @@ def _node_of_view(view: NodeView) -> Json:
 
 async def services(call: HttpRequest) -> Response:
     """Return the names of all services, each with the tags of its instances."""
-    passes = filter_of(call, CATALOG_SERVICE_FIELDS)
+    passes, meta = filter_of(call, CATALOG_SERVICE_FIELDS), call.options.node_meta
     if passes is None:
-        found, headers = await read(call, Services(node_meta=call.options.node_meta))
-        return call.json(found, headers=headers)
-    views, headers = await read(call, Nodes(node_meta=call.options.node_meta))
+        reply = await call.catalog.call(
+            Lookups.services, options_of(call), node_meta=meta, replication=call.options.replication
+        )
+        return call.json(reply.value, headers=headers_of(call, reply))
+    views = await read_nodes(call, node_meta=meta)
     tags: dict[str, set[str]] = {}
 
     def collect(found: list[Any]) -> None:
         for one in found:
             tags.setdefault(one["ServiceName"], set()).update(one["ServiceTags"])
 
-    objects = (catalog_service(one) for view in views for one in view.instances)
-    await in_steps(objects, passes, collect)
-    return call.json({name: sorted(tags[name]) for name in sorted(tags)}, headers=headers)
+    async def make() -> bytes:
+        objects = (catalog_service(one) for view in views.value for one in view.instances)
+        await in_steps(objects, passes, collect)
+        return encode({name: sorted(tags[name]) for name in sorted(tags)})
+
+    return await respond_once(call, views, make)
 
 
-def lookup(call: HttpRequest) -> Lookup:
-    """Return the read of a service's instances, whatever their health."""
-    return Lookup(
-        call.part("service", missing="Missing service name"),
-        healthy=False,
-        near=near_of(call),
-        node_meta=call.options.node_meta,
-    )
+def lookup(call: HttpRequest) -> Awaitable[Reply[View]]:
+    """Read the instances of the service that the path names."""
+    return read_instances(call, call.name("service", missing="Missing service name"))
 
 
 def with_tags(call: HttpRequest, found: Iterable[Instance]) -> Iterator[Instance]:
@@ -138,11 +146,12 @@ def with_tags(call: HttpRequest, found: Iterable[Instance]) -> Iterator[Instance
 
 async def instances(call: HttpRequest) -> Response:
     """Return the instances of a service, whatever their health."""
+    passes = filter_of(call, CATALOG_SERVICE_FIELDS)
     return await respond_list(
         call,
-        lookup(call),
+        await lookup(call),
         lambda view: with_tags(call, view.instances),
-        CATALOG_SERVICE_FIELDS,
+        passes,
         each=catalog_service,
     )
 
@@ -159,8 +168,9 @@ async def services_of_node(call: HttpRequest) -> Response:
 
 async def _node_with_services(call: HttpRequest, *, by_id: bool) -> Response:
     passes = filter_of(call, SERVICE_FIELDS)
-    name = await _name_of(call, call.part("node", missing="Missing node name"))
-    view, headers = await read(call, GetNode(name))
+    name = await _name_of(call, call.name("node", missing="Missing node name"))
+    reply = await read_node(call, name)
+    view, headers = reply.value, headers_of(call, reply)
     if view is None:
         return call.json(None if by_id else {"Node": None, "Services": []}, headers=headers)
     described, found = node_services(view)
@@ -174,15 +184,14 @@ async def _name_of(call: HttpRequest, text: str) -> str:
     """Return the name of the node that has this name, or else the only one whose ID begins so."""
     if not ID_PREFIX.fullmatch(text):
         return text
-    consistency = Consistency.STALE if call.options.stale else Consistency.DEFAULT
-    if (await call.ask(GetNode(text, consistency=consistency))).value is not None:
+    options = STALE if call.options.stale else CURRENT
+    if (await call.catalog.call(Lookups.node, text, options)).value is not None:
         return text
-    views = (await call.ask(Nodes(instances=False, consistency=consistency))).value
+    views = (await call.catalog.call(Lookups.nodes, options, instances=False)).value
     names = [one.node.name for one in views if one.node.id.lower().startswith(text.lower())]
     return names[0] if len(names) == 1 else text
 
 
 async def none(call: HttpRequest) -> Response:
     """Return an empty list: without a service mesh there are no proxies and gateways."""
-    _, headers = await read(call, lookup(call))
-    return call.json([], headers=headers)
+    return call.json([], headers=headers_of(call, await lookup(call)))

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from catalog.features.coordinates.table import Coordinates, SetCoordinates
-from catalog.registry.coordinates import Coordinate
-from catalog.wan.requests import Datacenters, WanServer
+from catalog.operator import Wan, WanServer
+from catalog.registry.coordinates import Coordinate, Coordinates
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
-from catalog_agent.http.registry import read, respond_list, write
+from catalog_agent.http.registry import filter_of, options_of, read, respond_list
 from catalog_agent.http.responses import Response
 from catalog_agent.http.to_json import COORDINATE_FIELDS, Json, coordinate
 
@@ -25,7 +24,7 @@ async def datacenters(call: HttpRequest) -> Response:
                 "AreaID": "wan",
                 "Coordinates": [_wan_coordinate(server) for server in one.servers],
             }
-            for one in await call.ask(Datacenters())
+            for one in await call.catalog.call(Wan.datacenters)
         ]
     )
 
@@ -39,15 +38,15 @@ def _wan_coordinate(server: WanServer) -> Json:
 
 async def nodes(call: HttpRequest) -> Response:
     """Return the coordinates of all nodes that have one."""
-    return await respond_list(
-        call, Coordinates(), lambda found: map(coordinate, found), COORDINATE_FIELDS
-    )
+    passes = filter_of(call, COORDINATE_FIELDS)
+    reply = await call.catalog.query(options_of(call), Coordinates.find)
+    return await respond_list(call, reply, lambda found: map(coordinate, found), passes)
 
 
 async def node(call: HttpRequest) -> Response:
     """Return the coordinate of one node, in a list."""
-    name = call.part("node", missing="Missing node name")
-    found, headers = await read(call, Coordinates(name))
+    name = call.name("node", missing="Missing node name")
+    found, headers = await read(call, Coordinates.find, name)
     if not found:
         raise HttpError(404, "")
     return call.json([coordinate(one) for one in found], headers=headers)
@@ -56,7 +55,7 @@ async def node(call: HttpRequest) -> Response:
 async def update(call: HttpRequest) -> Response:
     """Store the coordinate of a node."""
     fields = await read_fields(call)
-    await write(call, SetCoordinates((_coordinate(fields),)))
+    await call.catalog.do(Coordinates.update, (_coordinate(fields),))
     return Response()
 
 

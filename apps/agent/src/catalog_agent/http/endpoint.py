@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from attrs import define, field, frozen
 
 from catalog import Catalog
-from catalog.extend import Request
+from catalog.limits import check_optional_name
 from catalog_agent.http.encodings import Encodings
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.options import Options, parse_bool, parse_number
 from catalog_agent.http.responses import Headers, Receive, Response, Scope, json_response
-
-T = TypeVar("T")
 
 
 @frozen
@@ -67,10 +65,6 @@ class HttpRequest:
         """Return whether that is the agent's own data centre."""
         return self.datacenter == self.site.datacenter
 
-    def ask(self, request: Request[T]) -> Awaitable[T]:
-        """Have the catalog answer a request."""
-        return self.catalog.ask(request)
-
     def header(self, name: bytes) -> bytes:
         """Return the value of a header, or nothing; its name is in lower case."""
         value: bytes = dict(self.scope["headers"]).get(name, b"")
@@ -82,6 +76,10 @@ class HttpRequest:
         if not text:
             raise HttpError(400, missing)
         return text
+
+    def name(self, part: str, *, missing: str) -> str:
+        """Like `part`, for the name or the ID of something; see `checked_name`."""
+        return checked_name(self.part(part, missing=missing))
 
     def has(self, name: str) -> bool:
         """Return whether the query string has a parameter, with or without a value."""
@@ -113,6 +111,18 @@ class HttpRequest:
     def json(self, value: Any, *, headers: Headers | None = None, status: int = 200) -> Response:
         """Return a value as JSON, formatted for people if the client asked for that."""
         return json_response(value, headers=headers, status=status, pretty=self.options.pretty)
+
+
+@frozen
+class Argument:
+    """Has the validator of names, which needs a field."""
+
+    name: str = field(validator=check_optional_name)
+
+
+def checked_name(text: str) -> str:
+    """Return a name or an ID; raise `ValueError` if it is too long, or has control characters."""
+    return Argument(text).name
 
 
 Handler: TypeAlias = Callable[[HttpRequest], Awaitable[Response]]

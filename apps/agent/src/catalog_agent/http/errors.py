@@ -18,10 +18,11 @@ from catalog.errors import (
     NotRegistered,
     Overloaded,
     PermissionDenied,
+    Refusal,
+    Refused,
     ServersNeeded,
 )
-from catalog.extend import Refusal
-from catalog.store.command import Refused
+from quorum.errors import CommandFailed
 from quorumkit.errors import reason_of
 
 NO_LEADER: Final = "No cluster leader"
@@ -43,15 +44,17 @@ class HttpError(Exception):
         """Details that clients do not expect in the text; they are sent as a header."""
 
 
-def http_error_of(error: CatalogError | ValueError | TypeError) -> HttpError:
+def http_error_of(error: CatalogError | Refused | ValueError | TypeError) -> HttpError:
     """Return the error response for an error of the registry."""
     match error:
         case PermissionDenied():
             return HttpError(403, reason_of(error))
         case AccessDisabled():
             return HttpError(401, reason_of(error))
-        case Refused() if error.applied.refusal == Refusal.DENIED:
-            return HttpError(403, reason_of(error))
+        case Refused():
+            return HttpError(403 if error.code == Refusal.DENIED else 500, error.detail)
+        case ValueError() if isinstance(error, CommandFailed) and error.args:  # raised at a server
+            return HttpError(400, str(error.args[0]))
         case ServersNeeded():
             return HttpError(501, reason_of(error))
         case NoLeader():

@@ -9,7 +9,7 @@ from uuid import UUID
 import trio
 
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog_agent.features.events.requests import Event, EventList, Events, FireEvent
+from catalog_agent.features.events import Event, EventList, UserEvents
 from catalog_agent.http.bodies import read_bytes
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.responses import Response, read_headers
@@ -20,24 +20,25 @@ PAYLOAD_BYTES_MAX = 512
 
 async def fire(call: HttpRequest) -> Response:
     """Send an event to all agents."""
-    request = FireEvent(
-        call.part("name", missing="Missing name"),
+    fired = await call.catalog.call(
+        UserEvents.fire,
+        call.name("name", missing="Missing name"),
         await read_bytes(call, limit=PAYLOAD_BYTES_MAX, what="Event payload"),
         call.text("node"),
         call.text("service"),
         call.text("tag"),
     )
-    return call.json(_event(await call.ask(request)) | {"LTime": 0})
+    return call.json(_event(fired) | {"LTime": 0})
 
 
 async def listing(call: HttpRequest) -> Response:
     """Return the latest events, the oldest first; the index is derived from the last one."""
     options, name = call.options, call.text("name")
     wait = max(options.wait, INTERVAL_SECONDS_MIN)
-    found = await call.ask(Events(name))
+    found = await call.catalog.call(UserEvents.list, name)
     with trio.move_on_after(wait):
         while _index(found) == options.index:
-            found = await call.ask(Events(name, found.index, wait))
+            found = await call.catalog.call(UserEvents.list, name, found.index, wait)
     headers = read_headers(index=_index(found))
     return call.json([_event(one) for one in found.events], headers=headers)
 

@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from catalog.config.agent import is_loopback
-from catalog.rpc.request import CALLER_ADDRESS
+from catalog.port.offers import CALLER_ADDRESS
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.rate_limits import (
     HEARTBEATS,

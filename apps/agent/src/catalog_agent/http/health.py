@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from catalog.node.lookups import Lookups
 from catalog.registry.services.checks import Status
-from catalog.features.services.queries import Checks, GetNode
 from catalog_agent.http.catalog import lookup, with_tags
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
-from catalog_agent.http.registry import near_of, respond_list
+from catalog_agent.http.registry import filter_of, near_of, options_of, read_node, respond_list
 from catalog_agent.http.responses import Response
 from catalog_agent.http.to_json import (
     CHECK_FIELDS,
@@ -25,34 +25,32 @@ STATES: Final = {"any": None} | {status.value: status for status in Status}
 
 async def service(call: HttpRequest) -> Response:
     """Return the instances of a service with their nodes and checks; `?passing`: the healthy."""
-    passing = call.flag("passing")
+    passing, passes = call.flag("passing"), filter_of(call, HEALTH_ENTRY_FIELDS)
     return await respond_list(
         call,
-        lookup(call),
+        await lookup(call),
         lambda view: (one for one in with_tags(call, view.instances) if not passing or one.healthy),
-        HEALTH_ENTRY_FIELDS,
+        passes,
         each=health_entry,
     )
 
 
 async def checks(call: HttpRequest) -> Response:
     """Return the checks of a service."""
+    passes = filter_of(call, CHECK_FIELDS)
     return await respond_list(
         call,
-        lookup(call),
+        await lookup(call),
         lambda view: (check for one in view.instances for check in instance_checks(one)),
-        CHECK_FIELDS,
+        passes,
     )
 
 
 async def node(call: HttpRequest) -> Response:
     """Return the checks on a node."""
-    return await respond_list(
-        call,
-        GetNode(call.part("node", missing="Missing node name")),
-        lambda view: [] if view is None else node_checks(view),
-        CHECK_FIELDS,
-    )
+    passes = filter_of(call, CHECK_FIELDS)
+    reply = await read_node(call, call.name("node", missing="Missing node name"))
+    return await respond_list(call, reply, lambda view: node_checks(view) if view else [], passes)
 
 
 async def in_state(call: HttpRequest) -> Response:
@@ -60,9 +58,13 @@ async def in_state(call: HttpRequest) -> Response:
     state = call.parts["state"]
     if state not in STATES:
         raise HttpError(400, f"Unknown state {state!r}: any, passing, warning or critical")
-    return await respond_list(
-        call,
-        Checks(STATES[state], near=near_of(call), node_meta=call.options.node_meta),
-        lambda found: map(node_check, found),
-        CHECK_FIELDS,
+    passes = filter_of(call, CHECK_FIELDS)
+    reply = await call.catalog.call(
+        Lookups.checks,
+        STATES[state],
+        options_of(call),
+        near=near_of(call),
+        node_meta=call.options.node_meta,
+        replication=call.options.replication,
     )
+    return await respond_list(call, reply, lambda found: map(node_check, found), passes)

@@ -11,8 +11,8 @@ import binascii
 from contextlib import suppress
 from typing import Any
 
-from catalog.members import ChangeKeyring, KeyAction, KeysReport
 from catalog.errors import NoPath
+from catalog.operator import KeyAction, KeysReport, Membership, Wan
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
@@ -23,8 +23,8 @@ async def listing(call: HttpRequest) -> Response:
     """Return the number of agents that have each key, for the WAN pool and the data centre."""
     rings = []
     with suppress(HttpError, NoPath):  # the WAN pool has no keys, or does not exist
-        rings.append(_ring(call, await _ask(call, ChangeKeyring(wan=True)), wan=True))
-    rings.append(_ring(call, await _ask(call, ChangeKeyring()), wan=False))
+        rings.append(_ring(call, await _ask(call, wan=True), wan=True))
+    rings.append(_ring(call, await _ask(call, wan=False), wan=False))
     return call.json(rings)
 
 
@@ -60,12 +60,20 @@ async def _change(call: HttpRequest, action: KeyAction) -> Response:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:
         raise HttpError(400, f"Key is not valid base64: {error}") from None
-    await _ask(call, ChangeKeyring(action, key, wan=call.flag("wan"), force=call.flag("force")))
+    await _ask(call, action, key, wan=call.flag("wan"), force=call.flag("force"))
     return Response()
 
 
-async def _ask(call: HttpRequest, request: ChangeKeyring) -> KeysReport:
+async def _ask(
+    call: HttpRequest,
+    action: KeyAction = KeyAction.LIST,
+    key: bytes = b"",
+    *,
+    wan: bool,
+    force: bool = False,
+) -> KeysReport:
+    change_keys = Wan.change_keys if wan else Membership.change_keys
     try:
-        return await call.ask(request)
+        return await call.catalog.call(change_keys, action, key, force=force)
     except ValueError as error:  # the agent has no keys, or not this one: 500 in Consul
         raise HttpError(500, str(error)) from None

@@ -2,29 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Awaitable
+from typing import Final
 
-from catalog import Command
-from catalog.extend import Refusal
-from catalog.features.kv.commands import (
-    LOCK_DELAYED,
-    LOCKED,
-    NOT_HOLDER,
-    UNKNOWN_KEY,
-    Acquire,
-    DeleteKey,
-    PutKey,
-    Release,
-)
-from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
-from catalog.registry.keys.values import VALUE_BYTES_MAX
-from catalog.features.sessions.table import UNKNOWN_SESSION
-from catalog.store.command import Refused
+from catalog import Refusal, Refused
+from catalog.registry.keys.part import LOCK_DELAYED, LOCKED, NOT_HOLDER, UNKNOWN_KEY, Keys
+from catalog.registry.keys.values import VALUE_BYTES_MAX, check_key
+from catalog.registry.sessions.part import UNKNOWN_SESSION
 from catalog_agent.http.bodies import read_bytes
-from catalog_agent.http.endpoint import HttpRequest
+from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
-from catalog_agent.http.registry import read, write
-from catalog_agent.http.responses import Response, json_list
+from catalog_agent.http.registry import headers_of, options_of, read, respond_list, succeeds
+from catalog_agent.http.responses import Response
 from catalog_agent.http.to_json import key_value
 
 RAW_HEADERS: Final = {
@@ -49,17 +38,17 @@ async def get(call: HttpRequest) -> Response:
     key = call.parts["key"]
     if call.has("keys"):
         separator = call.text("separator") or call.text("seperator")
-        names, headers = await read(call, Keys(key, separator=separator))
+        names, headers = await read(call, Keys.names, key, separator)
         if not names and key:
             return Response(status=404, headers=headers)
         return call.json(list(names), headers=headers)
     if call.has("recurse"):
-        items, headers = await read(call, Items(key))
-        if not items:
-            return Response(status=404, headers=headers)
-        encoded = (call.site.encodings.of(key_value, item) for item in items)
-        return await json_list(encoded, headers=headers, pretty=call.options.pretty)
-    item, headers = await read(call, Get(call.part("key", missing="Missing key name")))
+        reply = await call.catalog.query(options_of(call), Keys.items, key)
+        if not reply.value:
+            return Response(status=404, headers=headers_of(call, reply))
+        return await respond_list(call, reply, iter, each=key_value)
+    check_key(call.part("key", missing="Missing key name"))
+    item, headers = await read(call, Keys.get, key)
     if item is None:
         return Response(status=404, headers=headers)
     if call.has("raw"):
@@ -75,19 +64,19 @@ async def put(call: HttpRequest) -> Response:
         raise HttpError(400, f"Conflicting flags: {' and '.join(given)}; use one of them")
     flags = call.number("flags") or 0
     value = await read_bytes(call, limit=VALUE_BYTES_MAX)
-    command: Command[Any]
+    write: Awaitable[object]
     match given:
         case ["acquire"]:
-            command = Acquire(key, value, _session(call, "acquire"), flags=flags)
+            write = call.catalog.acquire(key, _session(call, "acquire"), value, flags=flags)
         case ["release"]:
-            command = Release(key, value, _session(call, "release"), flags=flags)
+            write = call.catalog.release(key, _session(call, "release"), value, flags=flags)
         case _:
-            command = PutKey(key, value, flags=flags, cas=call.number("cas"))
+            write = call.catalog.put(key, value, flags=flags, cas=call.number("cas"))
     try:
-        return call.json(await write(call, command, no=NO))
+        return call.json(await succeeds(write, no=NO))
     except Refused as refused:
-        if refused.applied.refusal == UNKNOWN_SESSION:  # clients look for Consul's words
-            if given == ["acquire"] and (await call.ask(IsDelayed(key))).value:
+        if refused.code == UNKNOWN_SESSION:  # clients look for Consul's words
+            if given == ["acquire"] and await call.catalog.read(Keys.is_delayed, key):
                 return call.json(False)  # Consul looks at the lock delay first
             raise HttpError(500, f'invalid session "{call.text(given[0])}"') from None
         raise
@@ -101,12 +90,12 @@ async def delete(call: HttpRequest) -> Response:
     key = call.parts["key"]
     if not key and not recurse:
         raise HttpError(400, "Missing key name")
-    command = DeleteKey(key, cas=call.number("cas"), recurse=recurse)
-    return call.json(await write(call, command, no=NO))
+    write = call.catalog.delete(key, cas=call.number("cas"), recurse=recurse)
+    return call.json(await succeeds(write, no=NO))
 
 
 def _session(call: HttpRequest, name: str) -> str:
     session = call.text(name)
     if not session:
         raise HttpError(400, f"Missing session: {name}=<id>")
-    return session
+    return checked_name(session)

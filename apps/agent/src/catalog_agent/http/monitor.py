@@ -15,8 +15,8 @@ from typing import Final
 
 import trio
 
-from catalog.members import InspectAgent
 from catalog.errors import CatalogError
+from catalog.operator import AgentStatus
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import TEXT, Receive, Response, Scope, Send, Stream
@@ -41,7 +41,7 @@ async def monitor(call: HttpRequest) -> Response:
     name = call.text("loglevel").lower() or "info"
     if name not in LEVELS:
         raise HttpError(400, f"Unknown log level: {name[:20]!r}; one of {', '.join(LEVELS)}")
-    await call.ask(InspectAgent())
+    await call.catalog.call(AgentStatus.inspect)
     return Tail(call, LEVELS[name])
 
 
@@ -56,7 +56,7 @@ async def _while_permitted(
             while True:
                 arrived.append(lines.receive_nowait())
         try:
-            await call.ask(InspectAgent())
+            await call.catalog.call(AgentStatus.inspect)
         except CatalogError:
             return
         if arrived:

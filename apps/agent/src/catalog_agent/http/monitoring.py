@@ -6,14 +6,18 @@ from typing import Final
 
 import trio
 
-from catalog.registry.services.checks import SEVERITY
-from catalog.features.services.queries import Lookup, Nodes
-from catalog.registry.services.values import Instance
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog_agent.features.history.requests import History, InstancesAt, LockHolders, Overview
-from catalog_agent.features.history.values import HistoryKind
-from catalog_agent.http.endpoint import HttpRequest
-from catalog_agent.http.registry import filter_of, read
+from catalog.registry.services.checks import SEVERITY
+from catalog.registry.services.values import Instance
+from catalog_agent.features.history import History, HistoryKind
+from catalog_agent.http.endpoint import HttpRequest, checked_name
+from catalog_agent.http.registry import (
+    filter_of,
+    headers_of,
+    read,
+    read_instances,
+    read_nodes,
+)
 from catalog_agent.http.responses import OBJECTS_PER_STEP, Response, json_list
 from catalog_agent.http.to_json import HEALTH_ENTRY_FIELDS, health_entry
 from catalog_agent.monitoring import load_overview, parse_time, to_json
@@ -23,36 +27,38 @@ LIMIT_DEFAULT: Final = 100
 
 async def overview(call: HttpRequest) -> Response:
     """Return a summary of the data centre; `?hash=` waits until it differs from that version."""
-    request = Overview(call.text("hash"), max(call.options.wait, INTERVAL_SECONDS_MIN))
-    found = await load_overview(call.catalog, request)
+    wait = max(call.options.wait, INTERVAL_SECONDS_MIN)
+    found = await load_overview(call.catalog, call.text("hash"), wait)
     found |= {"agent": call.site.name, "dns_domain": call.site.dns_domain}
     return call.json(found, headers={b"x-consul-contenthash": found["version"].encode()})
 
 
 async def history(call: HttpRequest) -> Response:
-    """Return the latest events, the newest first; the parameters are the fields of `History`."""
-    request = History(
+    """Return the latest events, the newest first; the parameters are those of `History.events`."""
+    events, headers = await read(
+        call,
+        History.events,
         kind=HistoryKind(call.text("kind")) if call.text("kind") else None,
-        service=call.text("service"),
-        node=call.text("node"),
-        search=call.text("search"),
+        service=checked_name(call.text("service")),
+        node=checked_name(call.text("node")),
+        search=checked_name(call.text("search")),
         limit=call.number("limit") or LIMIT_DEFAULT,
     )
-    events, headers = await read(call, request)
     return await json_list(map(to_json, events), headers=headers, pretty=call.options.pretty)
 
 
 async def instances_at(call: HttpRequest) -> Response:
     """Return the instances of `?service=`, or of all services, at the time `?at=`."""
     found, headers = await read(
-        call, InstancesAt(parse_time(call.text("at")), call.text("service"))
+        call, History.instances_at, parse_time(call.text("at")), checked_name(call.text("service"))
     )
     return await json_list(map(to_json, found), headers=headers, pretty=call.options.pretty)
 
 
 async def locks(call: HttpRequest) -> Response:
     """Return the held locks with their sessions and times."""
-    return await json_list(map(to_json, await call.ask(LockHolders())), pretty=call.options.pretty)
+    held = await call.catalog.read(History.locks)
+    return await json_list(map(to_json, held), pretty=call.options.pretty)
 
 
 async def instances(call: HttpRequest) -> Response:
@@ -63,11 +69,12 @@ async def instances(call: HttpRequest) -> Response:
     passes, search = filter_of(call, HEALTH_ENTRY_FIELDS), call.text("search").lower()
     limit = call.number("limit") or LIMIT_DEFAULT
     if name := call.text("service"):
-        view, headers = await read(call, Lookup(name, healthy=False))
-        candidates = view.instances
+        view = await read_instances(call, checked_name(name))
+        candidates, headers = view.value.instances, headers_of(call, view)
     else:
-        nodes, headers = await read(call, Nodes())
-        candidates = tuple(one for node in nodes for one in node.instances)
+        nodes = await read_nodes(call)
+        candidates = tuple(one for node in nodes.value for one in node.instances)
+        headers = headers_of(call, nodes)
     found = []
     for number, one in enumerate(candidates):
         if (not search or search in _text(one)) and (passes is None or passes(health_entry(one))):

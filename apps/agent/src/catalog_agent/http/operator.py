@@ -7,26 +7,14 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from catalog import Consistency
-from catalog.cluster.operator import (
-    GetAutopilotConfig,
-    Health,
-    HealthReport,
-    Peers,
-    RemovePeer,
-    ServerHealth,
-    TransferLeadership,
-)
-from catalog.members import InspectCluster
-from catalog.cluster.settings import SetAutopilotConfig
+from catalog import Refusal
 from catalog.config.autopilot import AutopilotConfig
-from catalog.extend import Refusal
-from catalog.features.services.queries import Nodes
+from catalog.operator import AgentStatus, HealthReport, Operator, ServerHealth, Settings
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.durations import format_duration
-from catalog_agent.http.endpoint import HttpRequest
+from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
-from catalog_agent.http.registry import read, write
+from catalog_agent.http.registry import headers_of, read_nodes, succeeds
 from catalog_agent.http.responses import Response
 
 SERF_STATUS: Final = {"alive": "alive", "lost": "failed", "left": "left"}
@@ -48,9 +36,8 @@ log = logging.getLogger("catalog")
 
 async def raft_configuration(call: HttpRequest) -> Response:
     """Return the servers in Raft's configuration."""
-    consistency = Consistency.STALE if call.options.stale else Consistency.DEFAULT
-    await call.ask(InspectCluster())
-    report = await call.ask(Peers(consistency))
+    await call.catalog.call(AgentStatus.inspect_cluster)
+    report = await call.catalog.call(Operator.peers, stale=call.options.stale)
     servers = [
         {
             "ID": peer.name,
@@ -71,23 +58,23 @@ async def remove_peer(call: HttpRequest) -> Response:
     name, address = call.text("id"), call.text("address")
     if bool(name) == bool(address):
         raise HttpError(400, "Must specify either ?id or ?address of the server, and not both")
-    report = await call.ask(Peers())
+    report = await call.catalog.call(Operator.peers)
     for peer in report.peers:
         if peer.name == name or (address and peer.address == address):
-            await call.ask(RemovePeer(peer.name))
+            await call.catalog.call(Operator.remove_peer, peer.name)
             return Response()
     raise HttpError(500, f"{name or address!r} was not found in the Raft configuration")
 
 
 async def transfer_leader(call: HttpRequest) -> Response:
     """Transfer leadership to another server."""
-    await call.ask(TransferLeadership(call.text("id") or None))
+    await call.catalog.call(Operator.transfer_leadership, checked_name(call.text("id")) or None)
     return call.json({"Success": True})
 
 
 async def autopilot_health(call: HttpRequest) -> Response:
     """Return the health of the servers; the status is 429 if one is not healthy."""
-    report = await call.ask(Health())
+    report = await call.catalog.call(Operator.health)
     body = {
         "Healthy": report.healthy,
         "FailureTolerance": report.failure_tolerance,
@@ -116,7 +103,7 @@ def _server(one: ServerHealth) -> dict[str, Any]:
 
 async def rules(call: HttpRequest) -> Response:
     """Return the configuration of the autopilot."""
-    found = await call.ask(GetAutopilotConfig())
+    found = await call.catalog.call(Operator.autopilot_config)
     return call.json(
         {
             "CleanupDeadServers": found.config.remove_lost,
@@ -142,7 +129,7 @@ async def set_rules(call: HttpRequest) -> Response:
     contact, trailing = fields.duration("LastContactThreshold"), fields.number("MaxTrailingLogs", 0)
     if trailing < 0:
         raise HttpError(400, "MaxTrailingLogs must not be negative")
-    usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).config
+    usual, now = AutopilotConfig(), (await call.catalog.call(Operator.autopilot_config)).config
     if (contact or CONTACT_SECONDS, trailing or TRAILING_LOGS) != (CONTACT_SECONDS, TRAILING_LOGS):
         log.warning(
             "http: LastContactThreshold and MaxTrailingLogs are ignored, because the health of a "
@@ -154,13 +141,13 @@ async def set_rules(call: HttpRequest) -> Response:
         voters_min=fields.number("MinQuorum", usual.voters_min),
         stable_seconds=fields.duration("ServerStabilizationTime") or usual.stable_seconds,
     )
-    command = SetAutopilotConfig(new, cas=call.number("cas"))
-    return call.json(await write(call, command, no={Refusal.CONFLICT}))
+    write = call.catalog.do(Settings.set_autopilot, new, call.number("cas"))
+    return call.json(await succeeds(write, no={Refusal.CONFLICT}))
 
 
 async def autopilot_state(call: HttpRequest) -> Response:
     """Return the health of the servers by name, with the leader and the voters."""
-    report = await call.ask(Health())
+    report = await call.catalog.call(Operator.health)
     return call.json(_state(report))
 
 
@@ -185,8 +172,9 @@ def _state(report: HealthReport) -> dict[str, Any]:
 
 async def usage(call: HttpRequest) -> Response:
     """Return the numbers of nodes, services and instances."""
-    await call.ask(InspectCluster())
-    views, headers = await read(call, Nodes())
+    await call.catalog.call(AgentStatus.inspect_cluster)
+    reply = await read_nodes(call)
+    views, headers = reply.value, headers_of(call, reply)
     found = [one.service for view in views for one in view.instances]
     native = [one for one in found if '"Native":true' in one.extensions.get("Connect", "")]
     kinds = Counter(one.kind for one in found)

@@ -49,7 +49,7 @@ class Options:
     near: str | None = None
     node_meta: Mapping[str, str] = field(factory=dict, hash=False)
     replication: str = ""
-    """See `ServiceQuery.replication`."""
+    """Only instances with this `Service.replication`; empty: all."""
     pretty: bool = False
     token: str = field(default="", repr=False)
     """The secret of the client's token; empty: it presents none."""

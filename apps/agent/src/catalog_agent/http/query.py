@@ -5,13 +5,12 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from catalog_agent.features.queries.requests import ExecuteQuery, ExplainQuery, GetQuery, Queries
-from catalog_agent.features.queries.table import DeleteQuery, SetQuery
+from catalog_agent.features.queries import Queries, QueryExecution
 from catalog_agent.http.bodies import read_fields
-from catalog_agent.http.endpoint import HttpRequest
+from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import query_of
-from catalog_agent.http.registry import read, write
+from catalog_agent.http.registry import headers_of, options_of, read
 from catalog_agent.http.responses import Response
 from catalog_agent.http.to_json import health_entry, prepared_query
 from quorumkit.listeners import plain_host
@@ -22,34 +21,34 @@ MISSING = "Missing query ID"
 async def create(call: HttpRequest) -> Response:
     """Create a query."""
     query = query_of(str(uuid.uuid4()), await read_fields(call))
-    await write(call, SetQuery(query))
+    await call.catalog.do(Queries.set, query)
     return call.json({"ID": query.id})
 
 
 async def replace(call: HttpRequest) -> Response:
     """Replace a query."""
-    query_id = call.part("query", missing=MISSING)
-    if (await call.ask(GetQuery(query_id))).value is None:
+    query_id = call.name("query", missing=MISSING)
+    if (await call.catalog.read(Queries.get, query_id)).value is None:
         raise HttpError(404, "Query not found")
-    await write(call, SetQuery(query_of(query_id, await read_fields(call))))
+    await call.catalog.do(Queries.set, query_of(query_id, await read_fields(call)))
     return Response()
 
 
 async def delete(call: HttpRequest) -> Response:
     """Delete a query."""
-    await write(call, DeleteQuery(call.part("query", missing=MISSING)))
+    await call.catalog.do(Queries.delete, call.name("query", missing=MISSING))
     return Response()
 
 
 async def listing(call: HttpRequest) -> Response:
     """Return all queries."""
-    found, headers = await read(call, Queries())
+    found, headers = await read(call, Queries.all)
     return call.json([prepared_query(one) for one in found], headers=headers)
 
 
 async def one(call: HttpRequest) -> Response:
     """Return one query, in a list."""
-    found, headers = await read(call, GetQuery(call.part("query", missing=MISSING)))
+    found, headers = await read(call, Queries.get, call.name("query", missing=MISSING))
     if found is None:
         raise HttpError(404, "Query not found")
     return call.json([prepared_query(found)], headers=headers)
@@ -59,12 +58,14 @@ async def execute(call: HttpRequest) -> Response:
     """Return the instances that a query finds, here or in another data centre."""
     limit = call.number("limit") if call.text("limit") else None
     client = call.scope.get("client")
-    request = ExecuteQuery(
-        call.part("query", missing=MISSING),
-        near=call.options.near or "",
+    reply = await call.catalog.call(
+        QueryExecution.execute,
+        call.name("query", missing=MISSING),
+        options_of(call),
+        near=checked_name(call.options.near or ""),
         address=plain_host(client[0]) if client else "",
     )
-    result, headers = await read(call, request)
+    result, headers = reply.value, headers_of(call, reply, of_instances=True)
     if result is None:
         raise HttpError(404, "Query not found")
     service = result.query.service
@@ -84,7 +85,7 @@ async def execute(call: HttpRequest) -> Response:
 
 async def explain(call: HttpRequest) -> Response:
     """Return the query that a name stands for, with its template filled in."""
-    query, headers = await read(call, ExplainQuery(call.part("query", missing=MISSING)))
+    query, headers = await read(call, Queries.explain, call.name("query", missing=MISSING))
     if query is None:
         raise HttpError(404, "Query not found")
     return call.json({"Query": prepared_query(query)}, headers=headers)

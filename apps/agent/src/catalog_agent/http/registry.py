@@ -1,31 +1,29 @@
-"""Reads and writes of the registry, as all handlers make them.
+"""What all handlers share when they read and write the registry.
 
-A read applies the options of its request (consistency, blocking, filter) and returns the headers
-for its response. A write returns true or false where Consul does, and raises an error otherwise.
+A read takes the options of its request (consistency, blocking, filter), and its reply gives the
+headers of the response. A write returns true or false where Consul does.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
-from attrs import evolve, has
+from attrs import has
 
-from catalog import Applied, Command, Consistency, Reply
-from catalog.extend import QueryRequest, Write
-from catalog.features.services.queries import Lookup, ServiceQuery
+from catalog import Consistency, ReadOptions, Refused, Reply
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.unchecked import evolve_unchecked
-from catalog.store.command import Refused
-from catalog_agent.features.queries.requests import ExecuteQuery
+from catalog.node.lookups import Lookups
+from catalog.registry.services.values import NodeView, View
+from catalog.servers.options import CURRENT, STALE
 from catalog_agent.filters import Fields, parse_filter
-from catalog_agent.http.endpoint import HttpRequest
+from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
-from catalog_agent.http.options import Options
 from catalog_agent.http.responses import Headers, Response, encode_list, read_headers
 from catalog_agent.http.to_json import Json
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 WAIT_SPREAD: Final = 1 / 16
@@ -33,36 +31,35 @@ WAIT_SPREAD: Final = 1 / 16
 do not all return together. Consul uses the same number."""
 
 
-async def read(call: HttpRequest, request: QueryRequest[T]) -> tuple[T, Headers]:
-    """Return the result of a read, and the headers for its response."""
-    reply = await call.ask(_with_options(call, request))
-    return reply.value, _headers(call.options, request, reply)
-
-
-def _with_options(call: HttpRequest, request: QueryRequest[T]) -> QueryRequest[T]:
+def options_of(call: HttpRequest, *, may_cache: bool = False) -> ReadOptions:
+    """Return the options for the read of a request; `?cached` counts only with `may_cache`."""
     options = call.options
-    wanted: QueryRequest[Any] = request
-    if options.cached and not options.index and isinstance(request, Lookup):
-        wanted = evolve(request, max_age=options.max_age)
-    if options.replication and isinstance(wanted, ServiceQuery):
-        wanted = evolve(wanted, replication=options.replication)
-    if options.index or options.max_stale is not None:
-        wait = max(
-            options.wait * (1 + call.site.random.random() * WAIT_SPREAD), INTERVAL_SECONDS_MIN
-        )
-        wanted = evolve(wanted, max_stale=options.max_stale, after=options.index or None, wait=wait)
-    return evolve_unchecked(wanted, consistency=Consistency.STALE) if options.stale else wanted
+    max_age = options.max_age if may_cache and options.cached and not options.index else None
+    if not options.index and options.max_stale is None and max_age is None:
+        return STALE if options.stale else CURRENT
+    wait = options.wait * (1 + call.site.random.random() * WAIT_SPREAD)
+    return ReadOptions(
+        Consistency.STALE if options.stale else Consistency.DEFAULT,
+        max_stale=options.max_stale,
+        after=options.index or None,
+        wait=max(wait, INTERVAL_SECONDS_MIN),
+        max_age=max_age,
+    )
 
 
-def _headers(options: Options, request: QueryRequest[T], reply: Reply[T]) -> Headers:
+def headers_of(call: HttpRequest, reply: Reply[Any], *, of_instances: bool = False) -> Headers:
+    """Return the headers for the reply to a read.
+
+    Without a token, only a list of instances says that there is more: an empty one misleads.
+    """
+    options = call.options
     headers = read_headers(
         index=reply.index,
         known_leader=reply.known_leader,
         last_contact=reply.age,
         effective="stale" if options.stale else "consistent" if options.consistent else "leader",
     )
-    # Without a token, only a lookup says that there is more: an empty one misleads its reader.
-    if reply.filtered and (options.token or isinstance(request, Lookup | ExecuteQuery)):
+    if reply.filtered and (options.token or of_instances or isinstance(reply.value, View)):
         headers[b"x-consul-results-filtered-by-acls"] = b"true"
     if options.cached:
         headers[b"x-cache"] = b"HIT" if reply.cached else b"MISS"
@@ -70,28 +67,63 @@ def _headers(options: Options, request: QueryRequest[T], reply: Reply[T]) -> Hea
     return headers
 
 
+async def read(
+    call: HttpRequest,
+    query: Callable[Concatenate[Any, P], Reply[T]],
+    /,
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> tuple[T, Headers]:
+    """Return the result of a query of the replicated class, and the headers for its response."""
+    reply = await call.catalog.query(options_of(call), query, *args, **kwargs)
+    return reply.value, headers_of(call, reply)
+
+
+def read_instances(call: HttpRequest, service: str) -> Awaitable[Reply[View]]:
+    """Read the instances of a service, whatever their health."""
+    return call.catalog.call(
+        Lookups.lookup,
+        service,
+        options_of(call, may_cache=True),
+        healthy=False,
+        near=near_of(call),
+        node_meta=call.options.node_meta,
+        replication=call.options.replication,
+    )
+
+
+def read_node(call: HttpRequest, name: str) -> Awaitable[Reply[NodeView | None]]:
+    """Read a node with its instances."""
+    replication = call.options.replication
+    return call.catalog.call(Lookups.node, name, options_of(call), replication=replication)
+
+
+def read_nodes(call: HttpRequest, **selection: Any) -> Awaitable[Reply[tuple[NodeView, ...]]]:
+    """Read the nodes; the keywords are those of `Lookups.nodes`."""
+    replication = call.options.replication
+    return call.catalog.call(Lookups.nodes, options_of(call), replication=replication, **selection)
+
+
 async def respond_list(
     call: HttpRequest,
-    request: QueryRequest[T],
+    reply: Reply[T],
     objects: Callable[[T], Iterable[Any]],
-    fields: Fields,
+    passes: Callable[[Any], bool] | None = None,
     *,
     each: Callable[[Any], Json] | None = None,
 ) -> Response:
-    """Return the result of a read as a list of those objects that pass the request's filter.
+    """Return a reply as a list. It is encoded once for all requests that have got the same one.
 
     Args:
         call: the request.
-        request: the read.
-        objects: makes JSON objects of the read's result. They may depend on nothing but the result
-            and the URL, because the response is kept for as long as the result is the same.
-        fields: the description of these objects.
+        reply: the reply to its read.
+        objects: makes JSON objects of the reply's value. They may depend on nothing but the value
+            and the URL, because the response is kept for as long as the value is the same.
+        passes: see `filter_of`.
         each: makes the JSON object of one value, if `objects` returns values instead. A value that
             has not changed is then not encoded again.
 
     """
-    passes = filter_of(call, fields)  # first: an invalid filter must not wait for news
-    reply = await call.ask(_with_options(call, request))
     encodings = call.site.encodings
 
     async def make() -> bytes:
@@ -100,19 +132,26 @@ async def respond_list(
             found = map(each if passes else partial(encodings.of, each), found)
         return await encode_list(found, passes)
 
+    return await respond_once(call, reply, make)
+
+
+async def respond_once(
+    call: HttpRequest, reply: Reply[Any], make: Callable[[], Awaitable[bytes]]
+) -> Response:
+    """Return the JSON that `make` has made of a reply, for this request or for an equal one."""
     # A tuple has no weak references; equal blocking queries share the reply around it.
-    key = call.options.variant + call.scope["path"]
-    body = await encodings.body(key, reply.value if has(type(reply.value)) else reply, make)
+    key, source = call.options.variant + call.scope["path"], reply.value
+    body = await call.site.encodings.body(key, source if has(type(source)) else reply, make)
     if reply.partial and body == b"[]":
         raise HttpError(500, "this agent knows only a part of the result, of which nothing matches")
-    return call.json(body, headers=_headers(call.options, request, reply))
+    return call.json(body, headers=headers_of(call, reply))
 
 
 def filter_of(call: HttpRequest, fields: Fields) -> Callable[[Any], bool] | None:
     """Return the request's filter for objects with these fields.
 
     Without a filter that is `None`, with which Python's `filter` passes all objects that are not
-    empty. Call this before anything is read or awaited.
+    empty. Call this before anything is read, so that an invalid filter does not wait for news.
     """
     if not call.options.filter:
         return None
@@ -130,25 +169,16 @@ def near_of(call: HttpRequest) -> str:
     """
     near = call.options.near or ""
     if near != "_agent":
-        return near
+        return near and checked_name(near)
     return call.site.name if call.is_here else ""
 
 
-async def write(call: HttpRequest, command: Command[Any], *, no: Collection[str] = ()) -> bool:
-    """Apply a command; return `False` if it was refused for one of the reasons in `no`.
-
-    Raises:
-        Refused: it was refused for another reason.
-
-    """
-    applied = await call.ask(Write(command))
-    if applied.ok:
-        return True
-    if applied.refusal in no:
+async def succeeds(write: Awaitable[object], *, no: Collection[str]) -> bool:
+    """Await a write; return false if it is refused with one of the codes in `no`."""
+    try:
+        await write
+    except Refused as refused:
+        if refused.code not in no:
+            raise
         return False
-    raise Refused(applied)
-
-
-async def apply(call: HttpRequest, command: Command[Any]) -> Applied:
-    """Apply a command, and return its result."""
-    return await call.ask(Write(command))
+    return True

@@ -20,7 +20,7 @@ import trio
 from catalog.config import UNIX
 from catalog.config.addresses import parse_address
 from catalog.errors import StartError
-from catalog.rpc.request import CALLER_ADDRESS
+from catalog.port.offers import CALLER_ADDRESS
 from catalog_agent.http.connection import Connection, DirectStream
 from catalog_agent.http.guard import Guard
 from catalog_agent.http.responses import ASGIApp

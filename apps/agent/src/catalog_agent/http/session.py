@@ -7,23 +7,16 @@ from typing import Any, Final
 
 import trio
 
-from catalog.members import Info
 from catalog.client.locks import SETTLE_SECONDS
-from catalog.features.services.commands import UNKNOWN_NODE
-from catalog.features.sessions.table import (
-    CreateSession,
-    DestroySession,
-    GetSession,
-    RenewSession,
-    Sessions,
-)
+from catalog.operator import AgentStatus
+from catalog.registry.services.part import UNKNOWN_NODE
+from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, SessionRecord
-from catalog.store.command import Refused
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
-from catalog_agent.http.registry import apply, read, respond_list, write
+from catalog_agent.http.registry import filter_of, options_of, read, respond_list, succeeds
 from catalog_agent.http.responses import Response
 
 SECONDS_BELOW: Final = 1000
@@ -39,16 +32,16 @@ async def create(call: HttpRequest) -> Response:
     """Create a session; every field has a default."""
     fields = await read_fields(call)
     node = fields.text("Node") or (
-        call.site.name if call.is_here else (await call.ask(Info())).name
+        call.site.name if call.is_here else (await call.catalog.call(AgentStatus.info)).name
     )
     new = SessionRecord(str(uuid.uuid4()), node, **_settings(fields))
     # Clients begin as soon as there is a leader, which may not have registered this agent yet.
     give_up = trio.current_time() + (0.0 if "Node" in fields else SETTLE_SECONDS)
-    while not (applied := await apply(call, CreateSession(new))).ok:
-        if applied.refusal != UNKNOWN_NODE or trio.current_time() >= give_up:
-            raise Refused(applied)
+    while True:
+        tolerated = (UNKNOWN_NODE,) if trio.current_time() < give_up else ()
+        if await succeeds(call.catalog.do(Sessions.create, new), no=tolerated):
+            return call.json({"ID": new.id})
         await trio.sleep(RETRY_SECONDS)
-    return call.json({"ID": new.id})
 
 
 def _settings(fields: Fields) -> dict[str, Any]:
@@ -77,14 +70,14 @@ def _settings(fields: Fields) -> dict[str, Any]:
 
 async def destroy(call: HttpRequest) -> Response:
     """End a session; it is not an error if it does not exist."""
-    session = call.part("session", missing=MISSING)
-    return call.json(await write(call, DestroySession(session)))
+    await call.catalog.destroy_session(call.name("session", missing=MISSING))
+    return call.json(True)
 
 
 async def renew(call: HttpRequest) -> Response:
     """Renew a session for another TTL."""
-    name = call.part("session", missing=MISSING)
-    session = await call.ask(RenewSession(name))
+    name = call.name("session", missing=MISSING)
+    session = await call.catalog.do(Sessions.renew, name)
     if session is None:
         raise HttpError(404, f"Session id '{name}' not found")
     return call.json([to_json.session(session)])
@@ -92,22 +85,21 @@ async def renew(call: HttpRequest) -> Response:
 
 async def info(call: HttpRequest) -> Response:
     """Return a list with the session, or an empty list."""
-    session, headers = await read(call, GetSession(call.part("session", missing=MISSING)))
+    session, headers = await read(call, Sessions.get, call.name("session", missing=MISSING))
     return call.json([] if session is None else [to_json.session(session)], headers=headers)
 
 
 async def of_node(call: HttpRequest) -> Response:
     """Return the sessions of a node."""
-    node = call.part("node", missing="Missing node name")
-    return await _list(call, Sessions(node))
+    return await _list(call, call.name("node", missing="Missing node name"))
 
 
 async def listing(call: HttpRequest) -> Response:
     """Return all sessions."""
-    return await _list(call, Sessions())
+    return await _list(call, "")
 
 
-async def _list(call: HttpRequest, request: Sessions) -> Response:
-    return await respond_list(
-        call, request, lambda found: map(to_json.session, found), to_json.SESSION_FIELDS
-    )
+async def _list(call: HttpRequest, node: str) -> Response:
+    passes = filter_of(call, to_json.SESSION_FIELDS)
+    reply = await call.catalog.query(options_of(call), Sessions.all, node)
+    return await respond_list(call, reply, lambda found: map(to_json.session, found), passes)

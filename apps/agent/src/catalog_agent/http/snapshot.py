@@ -5,14 +5,15 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from catalog.cluster.backup_file import index_of, save
+import trio
+
 from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
-from catalog.features.acl.requests import Policies
+from catalog.registry.access.part import Tokens
 from catalog_agent.http.bodies import read_bytes
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
-from catalog_agent.http.responses import Response, Stream, read_headers
-from catalog_agent.snapshots import archived, restore
+from catalog_agent.http.responses import Response, read_headers
+from catalog_agent.snapshots import archived, restore, save
 
 SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
 """Size of an uploaded snapshot. It is checked in memory."""
@@ -20,21 +21,17 @@ UPLOAD_SECONDS_MAX: Final = 600.0
 
 
 async def get(call: HttpRequest) -> Response:
-    """Return a snapshot, part by part; an interrupted download is not a valid gzip file."""
-    parts = save(call.catalog.ask)
-    first = await anext(parts)  # errors up to here still become a status
-    return Stream(
-        parts=archived(first, parts),
-        headers=read_headers(index=index_of(first)),
-        media_type=b"application/x-gzip",
-    )
+    """Return a snapshot."""
+    index, data = await save(call.catalog)
+    archive = await trio.to_thread.run_sync(archived, index, data)
+    return Response(archive, headers=read_headers(index=index), media_type=b"application/x-gzip")
 
 
 async def put(call: HttpRequest) -> Response:
     """Replace the whole registry with the contents of a snapshot, compressed or not."""
     # Restoring needs more than this read. A stranger is refused before hundreds of MiB are held.
     with suppress(AccessDisabled, NoLeader, NoServers):
-        await call.ask(Policies())
+        await call.catalog.read(Tokens.policies)
     body = await read_bytes(
         call, limit=SNAPSHOT_BYTES_MAX, what="Snapshot", seconds=UPLOAD_SECONDS_MAX
     )

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from catalog import Consistency
-from catalog.cluster.operator import Peer, Peers
-from catalog.members import Ready
 from catalog.errors import CatalogError, NoPath
+from catalog.operator import AgentStatus, Operator, Peer
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.responses import Response
 
@@ -21,8 +19,8 @@ async def peers(call: HttpRequest) -> Response:
 
 
 async def ready(call: HttpRequest) -> Response:
-    """Return status 200 if this agent is `Ready`, else 503 with the reason. Consul lacks this."""
-    why = await call.ask(Ready())
+    """Return status 200 if this agent is ready, else 503 with the reason. Consul lacks this."""
+    why = await call.catalog.call(AgentStatus.ready)
     return call.json({"Ready": not why, "Why": why}, status=503 if why else 200)
 
 
@@ -33,7 +31,7 @@ async def leader_address(call: HttpRequest) -> str:
 
 async def _peers(call: HttpRequest) -> tuple[Peer, ...]:
     try:
-        report = await call.ask(Peers(Consistency.STALE))
+        report = await call.catalog.call(Operator.peers, stale=True)
     except NoPath:
         raise
     except CatalogError:

@@ -13,42 +13,39 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from catalog import Applied, Command, Transaction
-from catalog.features.kv.commands import (
-    LOCK_DELAYED,
-    UNKNOWN_KEY,
+from catalog import Aborted, Outcome
+from catalog.node.lookups import Lookups
+from catalog.registry.keys.part import LOCK_DELAYED, UNKNOWN_KEY
+from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue
+from catalog.registry.services.values import Instance, NodeCheck
+from catalog.registry.steps import (
     Acquire,
     DeleteKey,
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    DestroySession,
     ExpectAbsent,
     ExpectHolder,
     ExpectIndex,
     PutKey,
-    ReadKey,
-    ReadTree,
-    Release,
-)
-from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue
-from catalog.features.services.commands import (
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
     ReadCheck,
+    ReadKey,
     ReadNode,
     ReadService,
+    ReadTree,
     RegisterCheck,
     RegisterNode,
     RegisterService,
+    Release,
+    Step,
 )
-from catalog.features.services.queries import Nodes
-from catalog.registry.services.values import Instance, NodeCheck
-from catalog.features.sessions.table import DestroySession
-from catalog.registry.transactions import BATCH_COMMANDS_MAX
+from catalog.registry.transactions import STEPS_MAX
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_list
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_state_of, node_of, service_of
-from catalog_agent.http.registry import apply
 from catalog_agent.http.responses import Response
 
 READS: Final = (ReadKey, ReadTree)
@@ -60,16 +57,16 @@ fails, and the errors of the other operations are found as well."""
 async def commit(call: HttpRequest) -> Response:
     """Do all operations, or return the errors of those that failed."""
     operations = await read_list(call, "Operation")
-    if len(operations) > BATCH_COMMANDS_MAX:
+    if len(operations) > STEPS_MAX:
         raise HttpError(
             413,
-            f"Transaction contains too many operations ({len(operations)} > {BATCH_COMMANDS_MAX})",
+            f"Transaction contains too many operations ({len(operations)} > {STEPS_MAX})",
         )
     if not operations:
         return call.json({"Results": None, "Errors": None})
     _check_size(operations)
     names = await _names_by_id(call, operations)
-    steps: list[Command[Any]] = []
+    steps: list[Step] = []
     invalid: dict[int, str] = {}
     for at, operation in enumerate(operations):
         try:
@@ -77,12 +74,14 @@ async def commit(call: HttpRequest) -> Response:
         except (HttpError, ValueError, TypeError) as error:
             steps.append(NEVER)
             invalid[at] = str(error)
-    applied = await apply(call, Transaction(steps))
-    if not applied.ok:
-        return call.json({"Results": None, "Errors": _errors(steps, applied, invalid)}, status=409)
+    try:
+        outcome = await call.catalog.transact(steps)
+    except Aborted as aborted:
+        errors = _errors(steps, aborted.outcome, invalid)
+        return call.json({"Results": None, "Errors": errors}, status=409)
     results = [
         result
-        for step, part in zip(steps, applied.parts, strict=True)
+        for step, part in zip(steps, outcome.parts, strict=True)
         for result in _results(step, part.values)
     ]
     reads_only = all(step.reads_only for step in steps)
@@ -103,23 +102,21 @@ def _check_size(operations: tuple[Fields, ...]) -> None:
         )
 
 
-def _errors(
-    steps: list[Command[Any]], applied: Applied, invalid: Mapping[int, str]
-) -> list[to_json.Json]:
+def _errors(steps: list[Step], outcome: Outcome, invalid: Mapping[int, str]) -> list[to_json.Json]:
     found = []
-    delayed = any(part.refusal == LOCK_DELAYED for part in applied.parts)
-    for at, part in enumerate(applied.parts):
+    delayed = any(part.code == LOCK_DELAYED for part in outcome.parts)
+    for at, part in enumerate(outcome.parts):
         # Consul looks at lock delays first, and then tries no operation.
-        if part.ok or (delayed and part.refusal != LOCK_DELAYED and at not in invalid):
+        if part.ok or (delayed and part.code != LOCK_DELAYED and at not in invalid):
             continue
         step, text = steps[at], invalid.get(at, part.detail)
-        if part.refusal == UNKNOWN_KEY and isinstance(step, ReadKey):
+        if part.code == UNKNOWN_KEY and isinstance(step, ReadKey):
             text = f'key "{step.key}" doesn\'t exist'  # Consul's words
         found.append({"OpIndex": at, "What": text})
-    return found or [{"OpIndex": 0, "What": applied.detail}]
+    return found
 
 
-def _results(step: Command[Any], values: tuple[Any, ...]) -> list[to_json.Json]:
+def _results(step: Step, values: tuple[Any, ...]) -> list[to_json.Json]:
     """Return the results of one operation; Consul has none for those that delete something."""
     if isinstance(step, ReadKey) and not step.required and not values:
         return [{"KV": to_json.key_value(KeyValue(step.key, b""))}]
@@ -144,11 +141,11 @@ async def _names_by_id(call: HttpRequest, operations: tuple[Fields, ...]) -> dic
     inner = [one.object("Node").object("Node") for one in operations if "Node" in one]
     if all(one.text("Node") or not one.text("ID") for one in inner):
         return {}
-    views = (await call.ask(Nodes(instances=False))).value
+    views = (await call.catalog.call(Lookups.nodes, instances=False)).value
     return {view.node.id: view.node.name for view in views if view.node.id}
 
 
-def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Command[Any]:
+def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Step:
     """Return an operation as a step of a transaction.
 
     Raises:
@@ -168,7 +165,7 @@ def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Comma
     raise HttpError(400, f"one of {', '.join(readers)} must be given")
 
 
-def _kv(verb: str, fields: Fields) -> Command[Any] | None:
+def _kv(verb: str, fields: Fields) -> Step | None:
     key, flags = fields.text("Key"), fields.number("Flags")
     match verb:
         case "set":
@@ -217,9 +214,7 @@ def _value(fields: Fields) -> bytes:
         raise HttpError(400, f"Value is not valid base64: {error}") from None
 
 
-def _node(
-    verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]
-) -> Command[Any] | None:
+def _node(verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]) -> Step | None:
     inner = fields.object("Node")
     inner.only(field_names.NODE)
     name, node_id = inner.text("Node"), inner.text("ID")
@@ -244,7 +239,7 @@ def _node(
             return None
 
 
-def _service(verb: str, fields: Fields) -> Command[Any] | None:
+def _service(verb: str, fields: Fields) -> Step | None:
     node, inner = fields.text("Node"), fields.object("Service")
     service_id = inner.text("ID") or inner.text("Service")
     index = inner.number("ModifyIndex")
@@ -263,7 +258,7 @@ def _service(verb: str, fields: Fields) -> Command[Any] | None:
             return None
 
 
-def _check(verb: str, fields: Fields) -> Command[Any] | None:
+def _check(verb: str, fields: Fields) -> Step | None:
     inner = fields.object("Check")
     node, check_id = inner.text("Node"), inner.text("CheckID")
     index = inner.number("ModifyIndex")
@@ -283,11 +278,11 @@ def _check(verb: str, fields: Fields) -> Command[Any] | None:
             return None
 
 
-def _session(verb: str, fields: Fields) -> Command[Any] | None:
+def _session(verb: str, fields: Fields) -> Step | None:
     return DestroySession(fields.object("Session").text("ID")) if verb == "delete" else None
 
 
-KINDS: Final[dict[str, Callable[[str, Fields], Command[Any] | None]]] = {
+KINDS: Final[dict[str, Callable[[str, Fields], Step | None]]] = {
     "KV": _kv,
     "Service": _service,
     "Check": _check,
