@@ -11,11 +11,11 @@
 `connect("host:port")` gives the same methods on an agent in another process, and
 `aio.connect`, `blocking.connect` to code that does not use trio.
 
-The standard registry is a list of features on a kernel that knows no services. `open_node(config,
-*features)` runs that kernel with tables, commands and queries of your own; see
-docs/tutorials/your-own-registry.md.
+The registry is one replicated class, `Registry`. Derive from it, or from `BaseRegistry`, to add
+tables, commands and queries of your own; see docs/tutorials/your-own-registry.md.
 """
 
+from catalog.needs import needs as needs
 from quorumkit.lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

@@ -1,20 +1,26 @@
-"""An agent of the standard registry in this process."""
+"""An agent in this process."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime
+from typing import TypeAlias
 
 import trio
 from attrs import asdict, field, frozen
 
 import quorum
-from catalog.api import ScopedCatalog
-from catalog.node.local.registrar import Registrar
-from catalog.registry.services.checks import Status
+from catalog.api import Catalog
+from catalog.errors import NoLeader
 from catalog.node.running import RunningNode
+from catalog.registry.services.checks import Status
+from catalog.servers.servers import Servers
 from catalog.statistics import NodeStatistics
+from quorumkit.addresses import format_address
+
+LeaderWork: TypeAlias = Callable[["Agent"], Awaitable[float | None]]
+"""See `on_leader` of `open_catalog`."""
 
 
 @frozen
@@ -27,34 +33,27 @@ class AgentStatistics(NodeStatistics):
     """The number of checks of this agent with each status."""
 
 
-class Agent(ScopedCatalog):
+class Agent(Catalog):
     """A running agent, with the methods of `Catalog`; opened by `open_catalog`."""
 
     def __init__(self, node: RunningNode) -> None:
         super().__init__(node)
         self.node = node
-        """The node that runs the standard features."""
+        """Its components, for applications that add to them."""
+        self.name, self.left = node.name, node.left
+        """`left` is set once the agent has left its cluster; the program should then close it."""
         self._trio_token = trio.lowlevel.current_trio_token()
 
     @property
-    def name(self) -> str:
-        """The name of the agent and of its node."""
-        return self.node.name
-
-    @property
     def address(self) -> str:
-        """See `RunningNode.address`."""
+        """`host:port` at which other agents and clients reach this one."""
         return self.node.address
 
     @property
     def address_wan(self) -> str | None:
-        """See `RunningNode.address_wan`."""
-        return self.node.address_wan
-
-    @property
-    def left(self) -> trio.Event:
-        """See `RunningNode.left`."""
-        return self.node.left
+        """`host:port` at which servers of other data centres reach this one; `None`: nowhere."""
+        pool = self.node.pool
+        return None if pool is None else format_address(pool.gossip.address)
 
     @property
     def server(self) -> quorum.Server | None:
@@ -64,36 +63,68 @@ class Agent(ScopedCatalog):
     raft = server
 
     async def is_ready(self) -> bool:
-        """See `RunningNode.is_ready`."""
-        return await self.node.is_ready()
+        """Return whether this agent does its part; answer a readiness probe with this.
+
+        In a rolling restart, stop the next server only when this one is ready.
+        """
+        await trio.lowlevel.checkpoint()
+        return not self.node.membership.status.why_not_ready()
 
     async def wait_leader(self) -> str:
-        """See `RunningNode.wait_leader`."""
-        return await self.node.wait_leader()
+        """Wait until a leader answers, however long that takes, and return its name."""
+        return await self.node.membership.operator.wait_leader()
 
     async def leave(self) -> None:
-        """Deregister all services, and leave the cluster; see `RunningNode.leave`.
+        """Deregister all services, transfer the leadership, and tell the others.
 
         An agent that stops without this looks like a crashed one: its node becomes critical, and
-        its services stay in the catalog until it comes back.
+        its services stay in the catalog until it comes back. A server that leaves is removed from
+        the voters; it may return with its data.
         """
-        await self.node.leave()
+        await self.node.leave_cluster()
+        self.left.set()
 
     async def hand_over(self) -> None:
-        """See `RunningNode.hand_over`."""
+        """Transfer leadership to another server if this one leads; call it before a restart."""
         await self.node.hand_over()
 
     def renew_certificates(self) -> datetime | None:
-        """See `RunningNode.renew_certificates`."""
+        """Check the TLS files, which new connections use; return when the certificate expires.
+
+        Raises:
+            ConfigError: the files do not fit each other, or others would refuse the certificate.
+
+        """
         return self.node.renew_certificates()
 
     def statistics(self) -> AgentStatistics:
         """Return numbers for monitoring. Any thread may call this."""
         if not trio.lowlevel.in_trio_run():
             return trio.from_thread.run_sync(self.statistics, trio_token=self._trio_token)
-        local = self.node.part(Registrar).local
+        numbers = self.node.statistics()
+        gauges = [one for one in numbers.gauges if one.value]
+        checks = {
+            Status(it.labels["status"]): int(it.value) for it in gauges if it.name == "checks"
+        }
         return AgentStatistics(
-            **asdict(self.node.statistics(), recurse=False),
-            services=len(local.services),
-            checks=Counter(state.status for state in local.states.values()),
+            **asdict(numbers, recurse=False),
+            services=sum(int(one.value) for one in gauges if one.name == "services"),
+            checks=Counter(checks),
         )
+
+
+class _LeadingAgent(Agent):
+    """Calls its own replica with the server's authority, unless it is given a token."""
+
+    @property
+    def _servers(self) -> Servers:
+        if self._token or self._datacenter:
+            return super()._servers
+        if self.node.server is None:
+            raise NoLeader("this server has stopped")
+        return self.node.server.servers
+
+
+def for_node(work: LeaderWork) -> Callable[[RunningNode], Awaitable[float | None]]:
+    """Return an application's work for the leader in the form that a node takes."""
+    return lambda node: work(_LeadingAgent(node))

@@ -1,7 +1,7 @@
 """An agent's state and counters for Prometheus; needs the extra `quorumkit[metrics]`.
 
     with exported(agent, REGISTRY): ...     # into a registry of your own
-    text = await catalog.ask(Metrics())     # or as text, from any agent (`catalog metrics`)
+    text = await catalog.call(AgentControl.metrics)     # or as text, from any agent
 
 All names of this package begin with `catalog_`, those of consensus with `quorum_` (see
 `quorum.metrics`). Metrics are read when they are asked for.
@@ -11,12 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import trio
 
-import quorum
-from catalog.statistics import Gauge, NodeStatistics
+from catalog.statistics import Gauge, Monitored, NodeStatistics
 from quorumkit.bridge.callers import Facade
 from quorumkit.extras import from_extra
 
@@ -30,21 +29,6 @@ with from_extra("metrics"):
     from rumor.metrics import families
 
 LABELS: Final = ("agent",)
-
-
-class Monitored(Protocol):
-    """The part of `catalog.Agent` and `catalog.RunningNode` that metrics are read from."""
-
-    @property
-    def name(self) -> str:
-        """The name of the agent."""
-
-    @property
-    def raft(self) -> quorum.Server | None:
-        """Its Raft server, once it runs."""
-
-    def statistics(self) -> NodeStatistics:
-        """Return its numbers."""
 
 
 class AgentCollector(Collector):

@@ -1,69 +1,87 @@
-"""The standard registry: the features that resemble Consul, and the short way to open them."""
+"""Opens an agent on this machine: `catalog.node.compose` with sockets, TLS and files."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import Final
+import time
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager
+from logging import WARNING
+
+from attrs import evolve
 
 import rumor
-from catalog.agent import Agent
+from catalog.agent import Agent, LeaderWork, for_node
+from catalog.cluster.data_directory import open_data_directory
+from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
-from catalog.features.acl import ACL
-from catalog.features.coordinates import COORDINATES
-from catalog.features.gossip_services import GOSSIP_SERVICES
-from catalog.features.kv import KV
-from catalog.features.local import LOCAL
-from catalog.features.services import SERVICES
-from catalog.features.sessions import SESSIONS
-from catalog.node.feature import Feature
-from catalog.node.open import open_node
-from catalog.node.running import Reloader
-
-STANDARD: Final = (
-    SERVICES,
-    COORDINATES,
-    SESSIONS,
-    KV,
-    GOSSIP_SERVICES,
-    LOCAL,
-    ACL,
-)
-"""The features of `open_catalog`. A feature comes after those whose tables or parts it uses."""
-
-
-def standard_with(*features: Feature) -> tuple[Feature, ...]:
-    """Return `STANDARD` and these features; one that only has other settings takes its place."""
-    chosen = list(STANDARD)
-    for feature in features:
-        for place, usual in enumerate(STANDARD):
-            if chosen[place] is usual and _declarations(usual) == _declarations(feature):
-                chosen[place] = feature
-                break
-        else:
-            chosen.append(feature)
-    return tuple(chosen)
-
-
-def _declarations(feature: Feature) -> tuple[object, ...]:
-    return feature.name, *feature.tables, *feature.commands, *feature.queries, *feature.requests
+from catalog.config.node_id import with_node_id
+from catalog.config.open_ports import agent_warnings, check_protection
+from catalog.config.tls import Trust
+from catalog.log import log_event
+from catalog.node.compose import compose
+from catalog.node.control import Reloader
+from catalog.node.running import NodeOptions
+from catalog.registry.base import BaseRegistry
+from catalog.registry.standard import Registry
+from quorumkit.addresses import format_address
+from quorumkit.system import require_trio
 
 
 @asynccontextmanager
 async def open_catalog(
     config: AgentConfig,
-    *features: Feature,
+    registry: BaseRegistry | None = None,
+    *,
+    on_leader: Iterable[LeaderWork] = (),
     discover: rumor.Discovery | None = None,
     reload: Reloader | None = None,
 ) -> AsyncIterator[Agent]:
-    """Run an agent with the `STANDARD` features, and any further ones, until the block ends.
+    """Run an agent until the block ends.
 
-    A standard feature with other settings takes the place of the usual one, as in
-    `open_catalog(config, local(enable_script_checks=True))` with `catalog.features.local.local`.
+    A server is ready before its cluster has formed: calls are held for `config.hold` seconds. Use
+    `Agent.wait_leader` to wait for longer. At the end of the block a leader hands over, and a
+    server saves its state, so that no old command runs again at its next start.
 
-    A server is ready before its cluster has formed: requests are held for `config.hold` seconds.
-    Use `Agent.wait_leader` to wait for longer. `open_node` describes the arguments and the errors.
+    Args:
+        config: the settings; they say whether the agent is a server, and where the others are.
+        registry: a new object of the replicated class, by default `Registry()`. All agents of a
+            cluster have the same class. Use the agent instead of this object from now on.
+        on_leader: async functions that only the leader runs: after its election, after changes of
+            the members, and after the seconds that they return. Each gets the agent, whose commands
+            and queries then need no token. It is cancelled when the leadership ends.
+        discover: an async function that returns more addresses to join, for example from the API
+            of a cloud. It is called at each attempt.
+        reload: an async function that reads the program's configuration again (`catalog reload`),
+            and returns a line for each change.
+
+    Raises:
+        ConfigError: the agent would be open to other machines without a secret, TLS or `insecure`.
+        StartError: the agent cannot start: its port is in use, its directory belongs to another
+            agent or cluster, or no address in `join` answers.
+        AgentFailed: the agent had to stop; the block was cancelled.
+
     """
-    features = standard_with(*features)
-    async with open_node(config, *features, discover=discover, reload=reload) as node:
+    require_trio("catalog")
+    check_protection(config)
+    config, trust = with_node_id(config), config.trust()
+    for warning in agent_warnings(config):
+        log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
+    options = NodeOptions(
+        on_leader=[for_node(work) for work in on_leader],
+        reload=reload,
+        trust=trust if isinstance(trust, Trust) else None,
+        wall_clock=time.time,
+    )
+    registry = Registry() if registry is None else registry
+    async with AsyncExitStack() as stack:
+        home = await stack.enter_async_context(open_data_directory(config))
+        network = await stack.enter_async_context(open_network(config, trust))
+        wan = None
+        if config.bind_wan is not None:
+            wan = await stack.enter_async_context(open_network(config, trust, config.bind_wan))
+            config = evolve(config, advertise_wan=format_address(wan.address))
+        node = await stack.enter_async_context(
+            compose(config, registry, network, home, options, wan=wan, discover=discover)
+        )
         yield Agent(node)
+        await node.hand_over()

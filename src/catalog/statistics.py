@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Protocol
 
 from attrs import field, frozen
 
+import quorum
 import rumor
 
 
 @frozen
 class Gauge:
-    """A number of a feature, which Prometheus gets as `catalog_NAME`."""
+    """A number of a component, which Prometheus gets as `catalog_NAME`."""
 
     name: str
     description: str
@@ -28,10 +30,25 @@ class NodeStatistics:
     connections: int
     """Connections that other nodes and clients have opened to this one."""
     waiting: int
-    """Their requests that wait for a change (blocking queries)."""
+    """The calls that wait for a change, such as blocking queries."""
     replica_age: float | None
     """Seconds since the server's replica was last known to be current; `None`: no server."""
     gossip_wan: rumor.AgentStatistics | None
     """The WAN gossip pool; `None`: this node is not in it."""
     gauges: tuple[Gauge, ...]
-    """The numbers of its features."""
+    """The numbers of its components."""
+
+
+class Monitored(Protocol):
+    """The part of `catalog.Agent` that metrics are read from."""
+
+    @property
+    def name(self) -> str:
+        """The name of the agent."""
+
+    @property
+    def raft(self) -> quorum.Server | None:
+        """Its Raft server, once it runs."""
+
+    def statistics(self) -> NodeStatistics:
+        """Return its numbers."""

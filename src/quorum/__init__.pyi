@@ -7,6 +7,7 @@ from quorum import blocking as blocking
 from quorum.calls.session import Session as Session
 from quorum.calls.session import open_session as open_session
 from quorum.config import Config as Config
+from quorum.config import Tuning as Tuning
 from quorum.core.effects import Role as Role
 from quorum.core.messages import Entries as Entries
 from quorum.core.messages import Members as Members
@@ -76,4 +77,3 @@ from quorum.storage.journal_storage import JournalStorage as JournalStorage
 from quorum.storage.memory_storage import MemoryStorage as MemoryStorage
 from quorum.trio.server import Server as Server
 from quorum.trio.server import open_server as open_server
-from quorum.config import Tuning as Tuning

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 import trustme
 from attrs import define, field
 
+import catalog
 import rumor
 from benchmarks.raft.cluster import free_ports
-from catalog import Agent, AgentConfig, Feature, open_catalog
-from catalog.store.command import Applied
-from tests.catalog import stores
-from tests.catalog.stores import Registry
+from catalog import AgentConfig, BaseRegistry, Registry
+from tests.catalog.stores import Store
+
+if TYPE_CHECKING:
+    from catalog import Agent
 
 PATIENCE = 40.0
 """A generous timeout in seconds, for busy machines."""
@@ -30,17 +32,17 @@ class Agents:
 
     nursery: trio.Nursery
     directory: Path
-    features: Sequence[Feature] = ()
-    """The features that the agents have besides the standard ones."""
+    registry_type: type[BaseRegistry] = Registry
     scopes: dict[str, trio.CancelScope] = field(factory=dict)
     ended: dict[str, trio.Event] = field(factory=dict)
 
     def open(
-        self, name: str, features: Sequence[Feature] = (), **settings: Any
+        self, name: str, registry: BaseRegistry | None = None, on_leader=(), **settings: Any
     ) -> AbstractAsyncContextManager[Agent]:
-        """Open an agent in the test itself, with further features for this one alone."""
+        """Open an agent in the test itself, perhaps with a registry of its own."""
         settings = {"bind": "127.0.0.1:0", "gossip": rumor.Config.local(), **settings}
-        return open_catalog(AgentConfig(name, **settings), *self.features, *features)
+        config, registry = AgentConfig(name, **settings), registry or self.registry_type()
+        return catalog.open_catalog(config, registry, on_leader=on_leader)
 
     async def start(self, name: str, **settings: Any) -> Agent:
         """Start an agent on a free port, with fast gossip."""
@@ -82,15 +84,15 @@ class Agents:
 
 
 @pytest.fixture
-def added_features() -> Sequence[Feature]:
-    """The features of agents and stores besides the standard ones. An application replaces it."""
-    return ()
+def registry_type() -> type[BaseRegistry]:
+    """The replicated class of agents and stores. An application replaces it."""
+    return Registry
 
 
 @pytest.fixture
-async def agents(nursery: trio.Nursery, tmp_path: Path, added_features) -> Agents:
+async def agents(nursery: trio.Nursery, tmp_path: Path, registry_type) -> Agents:
     """A factory for agents, which are stopped at the end of the test."""
-    return Agents(nursery, tmp_path, added_features)
+    return Agents(nursery, tmp_path, registry_type)
 
 
 @pytest.fixture
@@ -112,15 +114,9 @@ def unused_address() -> str:
 
 
 @pytest.fixture
-def registry(added_features) -> Registry:
-    """An empty registry."""
-    return Registry((*stores.FEATURES, *added_features))
-
-
-@pytest.fixture
-def write() -> Callable[..., list[Applied]]:
-    """A function that applies commands to a store."""
-    return stores.write
+def store(registry_type) -> Store:
+    """An empty registry without a server."""
+    return Store(registry_type())
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ import trio
 from catalog import (
     AgentConfig,
     AgentFailed,
+    ChangeKind,
     Consistency,
     NoServers,
     NotRegistered,
@@ -25,7 +26,6 @@ from catalog import (
     open_catalog,
 )
 from catalog.cluster.data_directory import DataDirectory
-from catalog.extend import ChangeKind
 from catalog.node.reconcile import SERVERS
 from quorum import Members, MemoryStorage
 

@@ -6,13 +6,14 @@ from random import Random
 
 import pytest
 import trio
-from attrs import evolve
 
 from catalog.api import Catalog
-from catalog.errors import Indeterminate, NoLeader
 from catalog.client.registered import DEREGISTER_SECONDS
-from catalog.features.local.requests import Deregister, Hold, Register
+from catalog.errors import Indeterminate, NoLeader
+from catalog.node.local.registrar import Registrar
 from catalog.registry.services.values import Service
+
+Register, Deregister = Registrar.register, Registrar.deregister
 
 
 class Agent(Catalog):
@@ -20,30 +21,30 @@ class Agent(Catalog):
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.random = Random(1)
-        self.nursery = nursery
+        self.nursery, self.is_remote = nursery, True
         self.restarted = trio.Event()
         self.asked: list[object] = []
         self.owners: list[str] = []
-        self.failures: dict[type, Exception] = {}
-        self.slow: set[type] = set()
+        self.failures: dict[object, Exception] = {}
+        self.slow: set[object] = set()
 
-    async def ask(self, request):
-        if isinstance(request, Hold):
+    async def call(self, method, subject, owner="", **_options):
+        if method is Registrar.hold:
             await self.restarted.wait()
             self.restarted = trio.Event()
             raise Indeterminate("the connection was lost")
-        self.asked.append(evolve(request, owner=""))
-        self.owners.append(request.owner)
+        self.asked.append((method, subject))
+        self.owners.append(owner)
         await trio.sleep(0.01)
-        if type(request) in self.slow:
+        if method in self.slow:
             await trio.sleep(100)
-        if type(request) in self.failures:
-            raise self.failures[type(request)]
+        if method in self.failures:
+            raise self.failures[method]
         return 1
 
 
 WEB = Service("web")
-BOTH = [Register(WEB), Deregister("web")]
+BOTH = [(Register, WEB), (Deregister, "web")]
 
 
 @pytest.fixture
@@ -127,7 +128,7 @@ async def test_a_registration_is_repeated_after_a_restart_of_the_agent(agent, au
         count = len(agent.asked)
         await trio.sleep(100)
 
-    assert [Register(WEB)] * count + [Deregister("web")] == agent.asked
+    assert BOTH[:1] * count + BOTH[1:] == agent.asked
     assert 1 == len(set(agent.owners))
 
 

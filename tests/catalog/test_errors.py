@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from catalog.errors import CatalogError, NotRegistered, OutOfStep, ProtocolError
-from catalog.store.command import Applied, Refusal, Refused
+from catalog.errors import CallRefused, CatalogError, NotRegistered, ProtocolError, Refusal, Refused
 
 
 def test_one_root_catches_all() -> None:
-    """Whatever the catalog raises on purpose is a CatalogError."""
-    for error in (NotRegistered, OutOfStep, ProtocolError, Refused):
+    """Whatever a call raises on purpose is a CatalogError."""
+    for error in (NotRegistered, ProtocolError, CallRefused):
         assert issubclass(error, CatalogError)
 
 
 def test_a_refused_command_carries_its_answer() -> None:
-    """The exception says what the answer says, and hands it over."""
-    applied = Applied(7, Refusal.CONFLICT, "key 'k' is at index 3")
+    """The exception has the reason for people, and the code for programs."""
+    refused = Refused("key 'k' is at index 3", Refusal.CONFLICT)
 
-    assert applied is Refused(applied).applied
-    assert str(Refused(applied)) == "key 'k' is at index 3"
+    assert ("key 'k' is at index 3", "conflict") == (str(refused), refused.code)

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from catalog.features.kv.commands import PutKey
+from catalog.limits import clip
 from catalog.registry.keys.values import VALUE_BYTES_MAX
 from catalog.registry.services.checks import HttpCheck, TcpCheck, TtlCheck
 from catalog.registry.services.values import Node, Service
-from catalog.limits import clip
+from catalog.registry.steps import PutKey
 
 REFUSED: list[tuple[Callable[[], Any], str]] = [
     (lambda: Service(""), "Service.name must have 1 to 1024 characters"),

@@ -10,10 +10,9 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import quorum.metrics
-from catalog import AgentConfig, Service, TtlCheck, connect, open_node
-from catalog.members import Metrics
-from catalog.features.kv import KV
+from catalog import AgentConfig, Registry, Service, TtlCheck, connect, open_catalog
 from catalog.metrics import exported
+from catalog.operator import AgentControl
 
 
 def values(text):
@@ -31,8 +30,8 @@ async def test_a_server_exports_catalog_gossip_and_raft_metrics(agents):
     client = await agents.start("c1", join=[server.address])
     await server.register(Service("web", checks=[TtlCheck(60.0, id=one) for one in "ab"]))
     async with connect(server.address) as user:
-        found = values(await user.ask(Metrics()))
-        edge = values(await client.ask(Metrics()))
+        found = values(await user.call(AgentControl.metrics))
+        edge = values(await client.call(AgentControl.metrics))
 
     assert 1.0 == found["catalog_services", "s1"]
     assert 2.0 == found["catalog_checks", "critical", "s1"]
@@ -63,7 +62,7 @@ async def test_without_the_extra_it_says_what_to_install(agents, monkeypatch):
 
     monkeypatch.setattr(builtins, "__import__", refuse)
     with pytest.raises(ValueError, match=r"quorumkit\[metrics\]"):
-        await agent.ask(Metrics())
+        await agent.call(AgentControl.metrics)
 
 
 async def test_servers_of_one_process_share_their_help_lines(agents):
@@ -82,7 +81,7 @@ async def test_servers_of_one_process_share_their_help_lines(agents):
 def test_a_node_of_threads_is_scraped_outside_trio(quorum_cluster):
     """`start_http_server` has threads of its own."""
     registry = CollectorRegistry()
-    with exported(quorum_cluster(KV, servers=1)["s1"], registry):
+    with exported(quorum_cluster(Registry, servers=1)["s1"], registry):
         found = values(generate_latest(registry).decode())
 
     assert ("catalog_replica_age_seconds", "s1") in found
@@ -103,7 +102,7 @@ def test_a_node_whose_event_loop_has_ended_does_not_fail_the_scrape():
     """The registry may have other metrics."""
 
     async def run():
-        async with open_node(AgentConfig.dev(name="n1", bind="127.0.0.1:0")) as node:
+        async with open_catalog(AgentConfig.dev(name="n1", bind="127.0.0.1:0")) as node:
             return node
 
     registry = CollectorRegistry()

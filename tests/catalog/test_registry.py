@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 import trio
@@ -13,6 +12,7 @@ from catalog import (
     AgentConfig,
     Consistency,
     Node,
+    ReadOptions,
     Refused,
     Service,
     Status,
@@ -21,23 +21,23 @@ from catalog import (
     connect,
     open_catalog,
 )
-from catalog.features.kv.commands import LOCKED, ExpectAbsent, PutKey, ReadKey
-from catalog.features.kv.queries import Get, Items
+from catalog.node.local.registrar import Registrar
+from catalog.node.lookups import Lookups
+from catalog.registry.keys.part import LOCKED, Keys
 from catalog.registry.keys.values import KeyChange
-from catalog.features.local.requests import LocalChecks, Maintain, RegisterLocalCheck, Report
 from catalog.registry.services.checks import AliasCheck
-from catalog.features.services.commands import (
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import CheckState
+from catalog.registry.sessions.part import Sessions
+from catalog.registry.steps import (
+    ExpectAbsent,
+    PutKey,
+    ReadKey,
     RegisterCheck,
     RegisterNode,
     RegisterService,
-    SetCheck,
+    Step,
 )
-from catalog.features.services.queries import Checks, GetNode, Lookup
-from catalog.registry.services.values import CheckState
-from catalog.features.sessions.table import DestroySession, Sessions
-from catalog.store.command import Command
-from catalog.registry.transactions import Batch
-from catalog.store.write import Write
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")
 
@@ -56,7 +56,7 @@ async def node_is(agent: Agent, status: Status) -> None:
     """Wait until the catalog has the gossip health of the agent's node."""
     after: int | None = None
     while True:
-        reply = await agent.ask(GetNode(agent.name, after=after))
+        reply = await agent.call(Lookups.node, agent.name, ReadOptions(after=after))
         if reply.value and reply.value.health and reply.value.health.status is status:
             return
         after = reply.index
@@ -68,7 +68,7 @@ async def test_a_blocking_query_waits_for_its_own_key_only(agent):
     replies = []
 
     async def wait() -> None:
-        replies.append(await agent.ask(Get("a", after=index, wait=30)))
+        replies.append(await agent.query(ReadOptions(after=index, wait=30), Keys.get, "a"))
 
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
@@ -86,7 +86,7 @@ async def test_a_blocking_query_times_out_with_the_current_state(agent):
     """It returns after its wait, with an unchanged index."""
     index = await agent.put("a", b"1")
     begun = trio.current_time()
-    reply = await agent.ask(Items("a", after=index, wait=0.1))
+    reply = await agent.query(ReadOptions(after=index, wait=0.1), Keys.items, "a")
 
     assert trio.current_time() - begun >= 0.1
     assert (index, 1) == (reply.index, len(reply.value))
@@ -95,7 +95,7 @@ async def test_a_blocking_query_times_out_with_the_current_state(agent):
 async def test_a_stale_answer_that_is_too_old_is_not_given(agent):
     """With `max_stale` the read goes to the leader instead, and is current."""
     await agent.put("a", b"1")
-    reply = await agent.ask(Get("a", consistency=Consistency.STALE, max_stale=0.0))
+    reply = await agent.query(ReadOptions(Consistency.STALE, max_stale=0.0), Keys.get, "a")
 
     assert (b"1", 0.0) == (reply.value.value, reply.age)
 
@@ -107,7 +107,7 @@ async def test_a_lock_has_one_holder_and_a_token(agent):
     token = await agent.acquire("jobs", one, b"one")
     with pytest.raises(Refused) as refused:
         await agent.acquire("jobs", two)
-    assert LOCKED == refused.value.applied.refusal
+    assert LOCKED == refused.value.code
 
     await agent.destroy_session(one)
     later = await agent.acquire("jobs", two)
@@ -124,10 +124,10 @@ async def test_a_session_is_renewed_or_ends(agent):
     for _ in range(4):
         await trio.sleep(0.1)
         assert await agent.renew_session(session)
-    reply = await agent.ask(Sessions())
+    reply = await agent.read(Sessions.all)
     with trio.fail_after(20):
         while reply.value:
-            reply = await agent.ask(Sessions(after=reply.index))
+            reply = await agent.query(ReadOptions(after=reply.index), Sessions.all)
 
     assert not await agent.renew_session(session)
 
@@ -166,35 +166,35 @@ async def test_keys_are_followed_through_another_agents_connection(agent):
 
 async def test_external_registrations_stay(agent):
     """An external node keeps its service and its externally run check."""
-    operations: list[Command[Any]] = [
+    operations: list[Step] = [
         RegisterNode(Node("router", "10.9.9.9")),
         RegisterService("router", Service("dns", port=53)),
         RegisterCheck("router", CheckState("ping", Status.PASSING), "dns"),
     ]
-    await agent.ask(Write(Batch(operations)))
+    await agent.transact(operations)
     (found,) = (await agent.lookup("dns")).instances
     assert ("10.9.9.9", None) == (found.address, found.node_health)
 
-    await agent.ask(Write(SetCheck("router", "ping", Status.CRITICAL, "lost")))
-    reply = await agent.ask(Checks(Status.CRITICAL))
+    await agent.do(Services.set_check, "router", "ping", Status.CRITICAL, "lost")
+    reply = await agent.call(Lookups.checks, Status.CRITICAL)
     assert ["ping"] == [one.state.id for one in reply.value]
 
 
 async def test_the_agents_own_checks_and_maintenance_reach_the_catalog(agent):
     """This covers a separate TTL check, an alias check and maintenance mode."""
     await agent.register(Service("web", checks=[TtlCheck(60, status=Status.PASSING)]))
-    await agent.ask(RegisterLocalCheck(TtlCheck(60, id="extra"), "web"))
-    await agent.ask(RegisterLocalCheck(AliasCheck("web", id="mirror"), ""))
+    await agent.register_check(TtlCheck(60, id="extra"), "web")
+    await agent.register_check(AliasCheck("web", id="mirror"), "")
     with trio.fail_after(20):
         assert (await agent.lookup("web")).instances == ()
-        await agent.ask(Report("extra", Status.PASSING, "ok"))
+        await agent.call(Registrar.report, "extra", Status.PASSING, "ok")
         await until_healthy(agent, 1)
 
-        await agent.ask(Maintain("web", True, "new disk"))
+        await agent.maintain("web", reason="new disk")
         assert (await agent.lookup("web")).instances == ()
-        await agent.ask(Maintain("web", False))
+        await agent.maintain("web", enable=False)
         await until_healthy(agent, 1)
-    found = {one.state.id: one.state.status for one in await agent.ask(LocalChecks())}
+    found = {one.state.id: one.state.status for one in await agent.call(Registrar.checks)}
     assert {"extra", "mirror", "service:web"} == found.keys()
 
 
@@ -202,7 +202,7 @@ async def until_healthy(agent: Agent, count: int) -> None:
     """Wait until this many instances of "web" are healthy."""
     after: int | None = None
     while True:
-        reply = await agent.ask(Lookup("web", after=after))
+        reply = await agent.call(Lookups.lookup, "web", ReadOptions(after=after))
         if len(reply.value.instances) == count:
             return
         after = reply.index
@@ -214,11 +214,11 @@ async def test_a_session_ends_with_a_check_of_its_service(agent):
     session = await agent.create_session(agent.name, checks=["service:web"], lock_delay=0)
     await agent.acquire("k", session)
     await agent.heartbeat("web", Status.CRITICAL)
-    reply = await agent.ask(Get("k"))
+    reply = await agent.read(Keys.get, "k")
     with trio.fail_after(20):
         while reply.value.session:
-            reply = await agent.ask(Get("k", after=reply.index))
-    assert (await agent.ask(Write(DestroySession(session)))).ok
+            reply = await agent.query(ReadOptions(after=reply.index), Keys.get, "k")
+    await agent.destroy_session(session)
 
     with pytest.raises(Refused, match="critical"):
         await agent.create_session(agent.name, checks=["service:web"])
@@ -226,11 +226,11 @@ async def test_a_session_ends_with_a_check_of_its_service(agent):
 
 async def test_a_check_may_be_replaced_by_another_kind(agent, unused_address):
     """A check that is registered again under its ID runs with the new definition."""
-    await agent.ask(RegisterLocalCheck(TtlCheck(60, id="c", status=Status.PASSING), ""))
-    await agent.ask(RegisterLocalCheck(TcpCheck(unused_address, id="c", interval=0.05), ""))
+    await agent.register_check(TtlCheck(60, id="c", status=Status.PASSING), "")
+    await agent.register_check(TcpCheck(unused_address, id="c", interval=0.05), "")
     with trio.fail_after(20):
         while True:
-            (one,) = await agent.ask(LocalChecks())
+            (one,) = await agent.call(Registrar.checks)
             if one.state.status is Status.CRITICAL:
                 break
             await trio.sleep(0.02)

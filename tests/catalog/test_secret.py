@@ -8,8 +8,8 @@ import catalog
 import quorum
 from benchmarks.raft.cluster import free_ports
 from catalog.cluster.keyring import load_keyring
-from catalog.members import ChangeKeyring, KeyAction
-from catalog.config.open_ports import agent_warnings
+from catalog.config.open_ports import agent_warnings, check_protection
+from catalog.operator import KeyAction, Membership
 from quorumkit.secret import new_secret
 from tests.quorum.net.helpers import wait_until
 
@@ -39,7 +39,7 @@ async def test_servers_and_clients_work_together_while_the_secret_is_replaced(ad
         assert 1 == len((await bob.lookup("web")).instances)
         assert ("ann", "bob") == (await operator.status()).members.voters
         with pytest.raises(ValueError, match="come from the secret"):
-            await client.ask(ChangeKeyring(KeyAction.ROTATE, bytes(32)))
+            await client.call(Membership.change_keys, KeyAction.ROTATE, bytes(32))
 
 
 @pytest.mark.parametrize("theirs", [OLD, None, f"{OLD}\n{NEW}"], ids=["wrong", "none", "retired"])
@@ -54,6 +54,24 @@ async def test_a_stranger_is_refused_and_both_ends_say_why(address, caplog, thei
             async with server("eve", bind="127.0.0.1:0", join=address, secret=theirs):
                 pass
         assert ["ann"] == [member.name for member in await ann.members()]
+
+
+@pytest.mark.parametrize("setting", ["bind", "bind_wan"])
+async def test_a_start_outside_loopback_needs_a_secret_or_tls_or_insecure(tmp_path, setting):
+    """The agent is refused before it listens, or writes a file."""
+    outside = {"bind": "127.0.0.1:0", setting: "192.0.2.1:8300"}
+    with pytest.raises(catalog.ConfigError, match=f"{setting} 192.0.2.1:8300 .*insecure=True"):
+        async with server("ann", bootstrap_expect=1, data_dir=tmp_path, **outside):
+            pass
+    assert [] == [*tmp_path.iterdir()]
+
+
+def test_each_protection_or_the_waiver_allows_a_start_outside_loopback(monkeypatch, issue):
+    """The variable is that of `quorum`."""
+    for settings in ({"secret": NEW}, {"insecure": True}, issue("ann")):
+        check_protection(catalog.AgentConfig("ann", bind="192.0.2.1:8300", **settings))
+    monkeypatch.setenv("QUORUM_INSECURE", "1")
+    check_protection(catalog.AgentConfig("ann", bind="192.0.2.1:8300"))
 
 
 def test_the_secret_replaces_the_gossip_keys_and_is_kept_nowhere(tmp_path):

@@ -1,8 +1,8 @@
 """The calls that every registry has, for an agent in this process and for one in another process.
 
-    worker = await catalog.do(Gpus.claim, "h100", job="train")
-    workers = await catalog.read(Gpus.free, "h100")
-    async for free in catalog.watch(Gpus.free, "h100"): ...
+worker = await catalog.do(Gpus.claim, "h100", job="train")
+workers = await catalog.read(Gpus.free, "h100")
+async for free in catalog.watch(Gpus.free, "h100"): ...
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from copy import copy
+from pathlib import Path
 from random import Random
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
@@ -151,6 +152,19 @@ class BaseCatalog:
             call_of(method, args, kwargs, token, self._datacenter)
         )
         return result
+
+    async def backup(self, path: str | Path) -> int:
+        """Save the registry to a file on this machine; return the index of its last log entry.
+
+        The file has all writes that were acknowledged before this call, and all secrets, so only
+        its owner may read it. `quorum backup restore` starts a cluster from it. It replaces an
+        existing file only when it is complete. Raises `OSError`, and the errors of a read.
+
+        Raises:
+            FileExistsError: the file is the backup of another cluster; the new one is beside it.
+
+        """
+        return await self._servers.backup(path)
 
     @property
     def _servers(self) -> Servers:

@@ -1,234 +1,187 @@
-"""The client of an agent in another process; it is not a member of the cluster.
+"""The way to an agent in another process, and to its servers, without being a member.
 
-Most requests can be answered by any agent. They go to the given addresses in the dialler's random
-order, so that clients spread, and then to the servers that the client has learned of. Registrations
-and heartbeats concern one agent, the client's *home*: the first given address that answers. The
-client stays with the cluster that it has reached first (`catalog.port.identity`).
+Registrations and heartbeats concern one agent, the client's *home*: the first given address that
+answers. Calls that any agent can answer go to the given addresses in a random order, so that
+clients spread, and then to the servers. Commands and queries go to a server, directly or through an
+agent. The client stays with the cluster that it has reached first (`catalog.port.identity`).
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from logging import DEBUG, WARNING
-from math import inf
-from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
-from catalog.cluster.leader_watch import LeaderWatch
-from catalog.members import Info, MemberHealth, Members, Role
-from catalog.config.addresses import parse_address
-from catalog.config.tls import SecretTrust, Trust
-from catalog.errors import CatalogError, ConfigError, NoServers, PermissionDenied
+import quorum
+from catalog.cluster.membership import Membership
+from catalog.cluster.status import AgentStatus
+from catalog.errors import CatalogError, NoPath, NoServers, ProtocolError, ServersNeeded
 from catalog.log import log_event
-from catalog.client.base import Registry
-from catalog.rpc.codec import unpacked
-from catalog.port.connections import DIAL_SECONDS_MAX, SocketConnections, open_connections
-from catalog.rpc.forward import DIAL_PAUSE_SECONDS, Forwarder, RetryBudget, shuffled
+from catalog.node.control import AgentControl
+from catalog.port.connections import Connections
 from catalog.port.identity import OtherCluster
-from catalog.rpc.request import Answerer, Consistency, Handler, Request
-from catalog.unchecked import evolve_unchecked
-from catalog.store.query import as_request
-from catalog.store.write import Write
-from catalog.store.writer import Writer
-from catalog.watch.requests import Watch, WatchMany
-from quorumkit.addresses import Address, address_list
-from quorumkit.dialler.policy import IDLE_PAUSE_FACTOR, Dialler
-from quorumkit.nursery import background_tasks
-from quorumkit.secret import read_secret
-from quorumkit.system import require_trio
-
-T = TypeVar("T")
+from catalog.port.network import REGISTRY
+from catalog.port.offers import AgentCall, call_of
+from catalog.servers.copies import Copies
+from catalog.servers.options import ReadOptions
+from catalog.servers.route import LEARNED_ADDRESS, DistantRoutes, Route, open_client
+from catalog.servers.servers import Servers
+from quorumkit.addresses import Address, format_address, parse_address
+from quorumkit.backoff import pauses
+from quorumkit.dialler.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
 
 HOLD_SECONDS: Final = 7.0
+"""The default of `hold`. A blocking query reports an outage after this time in any case."""
 WATCH_SECONDS: Final = 10.0
-"""Time between two polls of the agent. A closed connection is noticed immediately."""
-LEARN_SECONDS: Final = 60.0
-"""Time between two requests for the list of members, which can be long."""
+"""The time between two polls of the agent. A closed connection is noticed at once."""
+_ABOUT_GIVEN_AGENT: Final = (AgentStatus.info, Membership.members)
 
 
-class RemoteRegistry(Registry):
-    """A connection to an agent in another process; made by `connect_node`."""
+class RemoteAgent:
+    """The `AgentAccess` of `connect`."""
+
+    is_remote = True
 
     def __init__(
         self,
-        connections: SocketConnections,
+        connections: Connections,
         addresses: Sequence[Address],
         nursery: trio.Nursery,
+        registry_type: type,
         *,
         hold: float,
         token: str = "",
+        random: Random | None = None,
     ) -> None:
-        self._token = token
-        self.random = Random()
-        self.nursery = nursery
-        self.identity = connections.identity
-        """The cluster with which this client stays."""
-        self._servers: list[Address] = []
-        self._list_at = -inf
-        """The time from which the members may be listed again."""
-        self._connections = connections
-        self._addresses = addresses
-        self._dialler = Dialler(addresses, seconds=DIAL_SECONDS_MAX, random=self.random)
-        self._warned_of = ""
-        """The error about another cluster that was logged last."""
-        watch = LeaderWatch(connections, lambda: self._servers)
-        nursery.start_soon(watch.run)
-        self._route = partial(Forwarder, hold=hold, random=self.random)
-        given = self._dialler.servers
-        self._home: Forwarder | None = None
-        self._given = self._route(connections, lambda: given)
-        self._anyone = self._route(watch, lambda: list(dict.fromkeys([*given, *self._servers])))
-        self._hold = hold
-        self._writer = Writer(self._anyone.ask, hold=hold, random=self.random)
+        self.nursery, self.random, self.identity = nursery, random or Random(), connections.identity
+        self.servers = Servers(self._route_to, Copies(nursery.start_soon), registry_type)
+        self._connections, self._hold, self._token = connections, hold, token
+        self._addresses, self._given = addresses, self.random.sample(addresses, len(addresses))
+        self._home: Address | None = None
+        self._learned: list[Address] = []
+        self._no_servers = ""
+        """The agent's explanation, if its cluster has no servers."""
+        self._route = Route(nursery, partial(self._connect_to, ""), partial(self._diagnose, ""))
+        self._distant = DistantRoutes(nursery, self._connect_to, self._diagnose)
 
-    async def ask(self, request: Request[T]) -> T:
-        """See `Registry.ask`."""
-        request = as_request(request)
-        if self._token and not request.acl_token:
-            request = evolve_unchecked(request, acl_token=self._token)
-        route: Handler = self._anyone.ask
-        if request.ANSWERER is Answerer.AGENT:
-            route = self._ask_agent
-        elif self._hold > HOLD_SECONDS and _follows_changes(request):
-            route = partial(self._anyone.ask, hold=HOLD_SECONDS)
-        send: Handler = self._writer.write if isinstance(request, Write) else route
-        answer: T = unpacked(await send(request))
-        return answer
+    async def start(self, *, wait: bool) -> None:
+        """Make the first connection; see `connect`."""
+        await self._reach(self._given, self._hold if wait else 0.0)
+        with suppress(NoServers):
+            await self._learn_servers(self._given)
+        self.nursery.start_soon(self._watch_agent)
 
-    async def _ask_agent(self, request: Request[Any]) -> Any:
-        """Ask the home. Choose that in the given order, so that all processes choose the same."""
-        if self._home is None:
-            if len(self._addresses) == 1 or isinstance(request, Info | Members):
-                return await self._given.ask(request)
-            address = await self._reach(self._addresses, self._hold)
-            self._home = self._home or self._route(self._connections, lambda: [address])
+    def default_token(self) -> str:
+        """Return the token of `connect`."""
+        return self._token
+
+    async def answer(self, call: AgentCall) -> Any:
+        """Return the answer of the home, or of any agent if that makes no difference."""
+        send, hold = self._connections.send_to_any, self._hold
+        if any(
+            isinstance(one, ReadOptions) and one.wait_seconds for one in call.arguments.values()
+        ):
+            hold = min(hold, HOLD_SECONDS)
+        if call.offer.method in _ABOUT_GIVEN_AGENT:
+            if self._home is None:
+                return await send(lambda: self._given, call, hold)
+        elif call.offer.any_datacenter:
+            return await send(self._anyone, call, hold)
+        if self._home is None:  # in the given order, so that all processes choose the same
+            first = await self._reach(self._addresses, hold, in_order=True)
+            self._home = self._home or first
         home = self._home
         try:
-            return await home.ask(request)
+            return await send(lambda: [home], call, hold)
         except NoServers:
-            if self._home is home:  # it may be gone for good, so `registered` moves to the next
+            if self._home == home:  # it may be gone for good, so `registered` moves to the next
                 self._home = None
             raise
 
-    async def _reach(self, addresses: Sequence[Address], seconds: float) -> Address:
-        """Return the first address that answers. If all refuse the handshake, do not try again."""
-        budget = RetryBudget(seconds, self.random, DIAL_PAUSE_SECONDS)
+    def _anyone(self) -> list[Address]:
+        return list(dict.fromkeys([*self._given, *self._learned]))
+
+    def _route_to(self, datacenter: str) -> Route:
+        if self._no_servers:
+            raise ServersNeeded(self._no_servers)
+        return self._distant.to(datacenter) if datacenter else self._route
+
+    def _connect_to(self, datacenter: str) -> AbstractAsyncContextManager[quorum.Client[Any]]:
+        async def open_stream(address: str) -> trio.abc.Stream:
+            there = parse_address(address)
+            if datacenter and there not in self._anyone():
+                raise NoPath(LEARNED_ADDRESS)
+            return await self._connections.open_stream(there, REGISTRY, datacenter)
+
+        def addresses() -> list[str]:
+            return [format_address(one) for one in self._anyone()]
+
+        kind = self.servers.registry_type
+        return open_client(addresses, open_stream, kind, self._hold, self.random)
+
+    async def _diagnose(self, datacenter: str) -> None:
+        call = call_of(AgentControl.diagnose, (), {}, "", datacenter)
+        await self._connections.send_to_any(self._anyone, call, 0.0)
+
+    async def _reach(
+        self, addresses: Sequence[Address], seconds: float, *, in_order: bool = False
+    ) -> Address:
+        """Return an address that answers. If all refuse the handshake, do not try again."""
+        deadline, pause = (
+            trio.current_time() + seconds,
+            pauses(BACKOFF_MIN, BACKOFF_MAX, self.random),
+        )
         while True:
             try:
-                return await self._connections.reach(addresses)
+                return await self._connections.reach(addresses, in_order=in_order)
             except NoServers as error:
-                if not isinstance(error.__cause__, OSError):
+                if trio.current_time() >= deadline or not isinstance(error.__cause__, OSError):
                     raise
-                await budget.pause(error)
-
-    async def start(self, *, wait: bool) -> None:
-        """Make the first connection; see `connect_node`."""
-        await self._reach(self._dialler.servers, self._hold if wait else 0.0)
-        self.nursery.start_soon(self._watch_agent)
+            await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))
 
     async def _watch_agent(self) -> None:
         """Learn which servers there are, from a given agent or else from them, until cancelled."""
+        warned_of = ""
         while True:
-            try:
-                await self._learn_servers(self._given)
-            except CatalogError as error:
-                self._log_absence(error)
-                self._list_at = -inf
-                if self._servers:  # the agent may be gone for good
-                    with suppress(CatalogError):
-                        await self._learn_servers(self._anyone)
-                await trio.sleep(IDLE_PAUSE_FACTOR * self._dialler.pause())
-            else:
-                self._dialler.reset_backoff()
-                with trio.move_on_after(WATCH_SECONDS):
-                    await self._connections.wait_end(self._given.current or self._addresses[0])
+            with trio.move_on_after(WATCH_SECONDS), suppress(NoServers):
+                await self._connections.wait_end(await self._connections.reach(self._given))
+            for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self.random):
+                try:
+                    await self._learn_servers(self._given)
+                    break
+                except CatalogError as error:
+                    warned_of = _log_absence(error, warned_of)
+                with suppress(CatalogError):  # the agent may be gone for good
+                    await self._learn_servers(self._learned)
+                await trio.sleep(IDLE_PAUSE_FACTOR * pause)
 
-    def _log_absence(self, error: CatalogError) -> None:
-        """Warn once of an agent that is back in another cluster, because waiting does not help."""
-        if isinstance(error.__cause__, OtherCluster) and str(error) != self._warned_of:
-            self._warned_of = str(error)
-            text = (
-                "%(error)s. This program stays with its cluster, so its services are not "
-                "registered at this agent. Let the agent join that cluster again, or restart this "
-                "program to use the new one"
-            )
-            log_event(WARNING, "other_cluster", text, error=str(error))
+    async def _learn_servers(self, agents: Sequence[Address]) -> None:
+        call = call_of(AgentControl.servers, (), {})
+        try:
+            found = await self._connections.send_to_any(lambda: agents, call, 0.0)
+        except ServersNeeded as error:
+            self._no_servers = str(error)
+        except ProtocolError:
+            pass  # a server of `open_replica` does not offer this
         else:
-            text = "the agent does not respond: %(error)s"
-            log_event(DEBUG, "agent_silent", text, error=str(error))
-
-    async def _learn_servers(self, route: Forwarder) -> None:
-        """Ask a server for its peers, which needs no permission, or another agent for members."""
-        addresses = list(unpacked(await route.ask(Info(), hold=0.0)).peers.values())
-        if not addresses and trio.current_time() >= self._list_at:
-            with suppress(PermissionDenied):  # the user's own requests report the error
-                members = unpacked(await route.ask(Members(acl_token=self._token)))
-                addresses = [
-                    member.address
-                    for member in members
-                    if member.role is Role.SERVER and member.health is MemberHealth.ALIVE
-                ]
-            self._list_at = trio.current_time() + LEARN_SECONDS
-        if addresses:
-            self._servers = shuffled(map(parse_address, filter(None, addresses)), self.random)
+            addresses, self._no_servers = [parse_address(one) for one in found], ""
+            self._learned = self.random.sample(addresses, len(addresses)) or self._learned
 
 
-def _follows_changes(request: Request[Any]) -> bool:
-    """Return true for a poll of a watch or subscription, which is `connected` until that fails."""
-    is_stale = getattr(request, "consistency", None) is Consistency.STALE
-    return isinstance(request, Watch | WatchMany) or (is_stale and request.wait_seconds > 0)
-
-
-@asynccontextmanager
-async def connect_node(
-    address: str | Iterable[str],
-    *,
-    cluster: str | None = None,
-    hold: float = HOLD_SECONDS,
-    secret: str | None = None,
-    secret_file: str | Path | None = None,
-    trust: Trust | None = None,
-    token: str = "",
-    wait: bool = False,
-) -> AsyncIterator[RemoteRegistry]:
-    """Talk to the node at `address` for as long as the block lasts, without joining its cluster.
-
-    The client can send the commands and queries of every feature that this node has.
-
-    Args:
-        address: `host:port` of any agent, or several as a list or with commas. Clients spread
-            over them. Registrations go to the first one that answers, until it is away for `hold`.
-        cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
-            the client stays with the cluster that it reaches first.
-        hold: for how many seconds a request is tried while no agent can be reached.
-        secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
-            `QUORUM_SECRET_FILE`.
-        trust: the certificates for TLS, if the agents use such files instead.
-        token: the secret of an access token, if the agents use them; see
-            docs/registries/access-control.md.
-        wait: try the first connection for `hold` seconds, too: the agent may still be starting.
-            Without this, the first connection fails at once.
-
-    Raises:
-        ConfigError: `address` is not `host:port`.
-        NoServers: no agent of `cluster` answers at this address.
-
-    """
-    require_trio("catalog")
-    addresses = [parse_address(one) for one in address_list(address)]
-    if not addresses:
-        raise ConfigError("there is no address to connect to: give host:port of an agent")
-    secret = read_secret(secret, secret_file, has_certificates=trust is not None, error=ConfigError)
-    tls = trust if secret is None else SecretTrust(secret)
-    async with (
-        open_connections(cluster=cluster or "", name="", trust=tls) as connections,
-        background_tasks() as nursery,
-    ):
-        client = RemoteRegistry(connections, addresses, nursery, hold=hold, token=token)
-        await client.start(wait=wait)
-        yield client
+def _log_absence(error: CatalogError, warned_of: str) -> str:
+    """Warn once of an agent that is back in another cluster; return the last such warning."""
+    if not isinstance(error.__cause__, OtherCluster) or str(error) == warned_of:
+        log_event(DEBUG, "agent_silent", "the agent does not respond: %(error)s", error=str(error))
+        return warned_of
+    text = (
+        "%(error)s. This program stays with its cluster, so its services are not registered at "
+        "this agent. Let the agent join that cluster again, or restart this program to use the "
+        "new one"
+    )
+    log_event(WARNING, "other_cluster", text, error=str(error))
+    return str(error)

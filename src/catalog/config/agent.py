@@ -17,8 +17,8 @@ from uuid import UUID
 from attrs import Attribute, evolve, field, frozen
 from attrs.validators import instance_of
 
-import quorum.config
-import rumor.config
+import quorum
+import rumor
 from catalog.config import PORT, SERVERS_MAX
 from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
@@ -28,9 +28,8 @@ from catalog.errors import ConfigError
 from catalog.limits import check_meta, check_name, frozen_mapping
 from quorumkit.addresses import WILDCARDS, address_list, is_srv_name
 from quorumkit.secret import read_secret
-from rumor.keyring import KEY_BYTES
 
-RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
+RAFT = evolve(quorum.Config.lan(), commit_delay=0.0)
 """Followers learn of each commit at once, because many clients wait there for changes."""
 
 RAFT_COMMAND_BYTES_MIN = 2 * 1024 * 1024
@@ -46,6 +45,9 @@ POOL_BYTES_MAX = 60
 
 META_BYTES_MAX = 256
 """Length of all keys and values in `meta` together: they travel in one datagram."""
+
+GOSSIP_SERVICES_BYTES_CEILING = 1024 * 1024
+"""Half of what gossip carries for one member; the rest is for the results of checks."""
 
 
 def is_loopback(host: str) -> bool:
@@ -98,6 +100,23 @@ def _check_retry_join(_self: AgentConfig, _attribute: Attribute[Any], value: obj
         )
 
 
+def _check_flag(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, bool):
+        raise ConfigError(f"{attribute.name} must be True or False, not {value!r}")
+
+
+def _check_maintenance(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, str | None):
+        raise ConfigError(f"maintenance must be a text with the reason, not {value!r}")
+
+
+def _check_gossip_bytes(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if type(value) is not int or not 0 <= value <= GOSSIP_SERVICES_BYTES_CEILING:
+        raise ConfigError(
+            f"{attribute.name} must be 0 to {GOSSIP_SERVICES_BYTES_CEILING} bytes, not {value!r}"
+        )
+
+
 def _is_number(value: object) -> TypeGuard[float]:
     return isinstance(value, int | float) and not isinstance(value, bool)
 
@@ -128,7 +147,7 @@ def _check_key(_self: AgentConfig, attribute: Attribute[Any], value: str | None)
         size = len(base64.b64decode(value, validate=True))
     except (TypeError, ValueError):
         size = 0
-    if size not in KEY_BYTES:
+    if size not in rumor.KEY_BYTES:
         raise ConfigError(f"{attribute.name} must be 32 random bytes as base64 (or 16, or 24)")
 
 
@@ -138,13 +157,12 @@ def _strings(value: Iterable[str]) -> tuple[str, ...]:
 
 @frozen
 class AgentConfig:
-    """Settings of one agent; see `open_catalog`. Each feature takes its own settings."""
+    """Settings of one agent; see `open_catalog`."""
 
     name: str = field(validator=_check_name)
     """The name of the agent and its node, unique in the cluster."""
     server: bool = field(default=False, kw_only=True, validator=instance_of(bool))
-    """Take part in Raft. Other agents gossip, forward requests, and run the checks of their
-    node."""
+    """Take part in Raft. Other agents only gossip, and run the checks of their node."""
     serverless: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """The cluster has no servers: all services use gossip replication, and there are no keys,
     sessions or locks. Set it on all agents."""
@@ -192,6 +210,9 @@ class AgentConfig:
     and the gossip keys, and each holder has all roles. Default: `QUORUM_SECRET`."""
     secret_file: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """A file with the secret. Default: `QUORUM_SECRET_FILE`."""
+    insecure: bool = field(default=False, kw_only=True, validator=_check_flag)
+    """Run outside loopback without a secret or TLS, although any program that reaches the port can
+    change the data. `QUORUM_INSECURE=1` does the same."""
     tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The certificate (PEM) of the authority that signs those of all agents and users. Set
     `tls_ca`, `tls_cert` and `tls_key` together; without them or a secret there is no TLS."""
@@ -217,11 +238,24 @@ class AgentConfig:
     """The encryption key of the WAN gossip pool, the same on all servers of all data centres."""
     connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
     """Connections for requests that one host may open to this agent."""
+    sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
+    """Seconds between two full comparisons of the agent's registrations with the catalog."""
+    enable_script_checks: bool = field(default=False, kw_only=True, validator=_check_flag)
+    """Allow checks that run programs. Every client that can register a check can then run any
+    program as the user of this agent."""
+    maintenance: str | None = field(default=None, kw_only=True, validator=_check_maintenance)
+    """Start in maintenance mode, for this reason: no consumer uses the node's services until
+    `Catalog.maintain(enable=False)`. `None`: start in the mode in which the agent stopped."""
+    gossip_services_bytes_max: int = field(
+        default=256 * 1024, kw_only=True, validator=_check_gossip_bytes
+    )
+    """The size of this agent's services with gossip replication, up to 1 MiB; every agent has a
+    copy. It counts their definitions, so the result of a check never displaces a service."""
     autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
     """The rules by which the leader adds voters and replaces lost ones."""
-    raft: quorum.config.Config = field(default=RAFT, kw_only=True)
-    gossip: rumor.config.Config = field(factory=rumor.config.Config.lan, kw_only=True)
-    gossip_wan: rumor.config.Config = field(factory=rumor.config.Config.wan, kw_only=True)
+    raft: quorum.Config = field(default=RAFT, kw_only=True)
+    gossip: rumor.Config = field(factory=rumor.Config.lan, kw_only=True)
+    gossip_wan: rumor.Config = field(factory=rumor.Config.wan, kw_only=True)
 
     def __attrs_post_init__(self) -> None:
         expect = self.bootstrap_expect
@@ -312,5 +346,5 @@ class AgentConfig:
 
         Its election timeout is short, because it waits for no other server.
         """
-        raft = quorum.config.Config(election_timeout=0.1)
+        raft = quorum.Config(election_timeout=0.1)
         return cls(name, server=True, bind=bind, bootstrap_expect=1, raft=raft)

@@ -1,12 +1,31 @@
-"""Warnings about ports that other machines can use without authentication."""
+"""Warnings and errors about ports that other machines can use without authentication."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 
 from catalog.config import UNIX
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig, is_loopback
+from catalog.errors import ConfigError
+
+
+def check_protection(config: AgentConfig) -> None:
+    """Raise `ConfigError` if the agent would be open to strangers without `insecure`."""
+    is_insecure = os.environ.get("QUORUM_INSECURE", "").lower() in ("1", "true", "yes", "on")
+    if config.insecure or is_insecure or config.tls_cert is not None or config.read_secret():
+        return
+    risk = (
+        "any program that reaches it could read and change the data, so this agent has not "
+        "started. Give the cluster's secret to all agents and clients: `--secret-file site.key`, "
+        "`secret_file='site.key'` or QUORUM_SECRET_FILE=site.key. For a new cluster, make one with "
+        "`quorum secret > site.key`. If you trust the whole network, use `--insecure`, "
+        "`insecure=True` or QUORUM_INSECURE=1"
+    )
+    for setting, bind in (("bind", config.bind), ("bind_wan", config.bind_wan)):
+        if problem := next(if_reachable(setting, bind, risk), None):
+            raise ConfigError(problem)
 
 
 def agent_warnings(config: AgentConfig) -> Iterator[str]:

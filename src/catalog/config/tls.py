@@ -36,9 +36,6 @@ from quorumkit.certificates import (
 )
 from quorumkit.streams import TlsStream
 
-Stream: TypeAlias = trio.SocketStream | TlsStream
-
-
 ROLE_NAME = re.compile(r"(server|client|user)\.([\w-]+)\.catalog")
 AGENT_ROLES = ("server", "client")
 
@@ -118,7 +115,7 @@ class Trust:
 AnyTrust: TypeAlias = Trust | SecretTrust
 
 
-def check_names(stream: Stream, names: Iterable[str]) -> None:
+def check_names(stream: trio.abc.Stream, names: Iterable[str]) -> None:
     """Raise `ProtocolError` unless the other end's certificate has all of these names.
 
     Only certificate files are checked.
@@ -132,7 +129,7 @@ def check_names(stream: Stream, names: Iterable[str]) -> None:
         )
 
 
-def check_role(stream: Stream, roles: tuple[str, ...], datacenter: str = "") -> None:
+def check_role(stream: trio.abc.Stream, roles: tuple[str, ...], datacenter: str = "") -> None:
     """Raise `ProtocolError` unless the other end's certificate has one of these roles.
 
     Without a `datacenter` any one is accepted. Only certificate files are checked.

@@ -1,105 +1,60 @@
 """The composition of a node, given a network and a disk; the clock is trio's.
 
-`catalog.node.open` passes sockets and files. The simulation passes models of them, with a clock
-of its own, and so runs the same composition.
+`open_catalog` passes sockets and files. `catalog.testing` passes models of them, and so runs
+the same composition.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
-from functools import partial
 from random import Random
-from typing import Final
-
-import trio
 
 import rumor
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.membership import open_membership
-from catalog.cluster.settings import AUTOPILOT_TABLE, SetAutopilotConfig
 from catalog.config.agent import AgentConfig
-from catalog.config.tls import Trust
-from catalog.node.feature import Feature, requests_of
-from catalog.node.running import Reloader, RunningNode, kernel_requests
-from catalog.node.server import ServerPlan
+from catalog.errors import ConfigError
+from catalog.node.running import NodeOptions, RunningNode
 from catalog.port.network import Network
-from catalog.store.schema import FeatureSet
-from catalog.store.store import ReplicatedStore
+from catalog.registry.base import BaseRegistry
 from catalog.wan.pool import open_pool
 from quorumkit.nursery import background_tasks
-
-CLUSTER: Final = Feature("cluster", [AUTOPILOT_TABLE], [SetAutopilotConfig])
-"""The kernel's own part of the replicated state."""
 
 
 @asynccontextmanager
 async def compose(
     config: AgentConfig,
-    features: Sequence[Feature],
+    registry: BaseRegistry,
     network: Network,
     home: DataDirectory,
+    options: NodeOptions = NodeOptions(),  # noqa: B008 - a frozen value
     *,
     wan: Network | None = None,
-    trust: Trust | None = None,
     discover: rumor.Discovery | None = None,
-    reload: Reloader | None = None,
     random: Random | None = None,
-    machine: Callable[[Sequence[Feature]], ReplicatedStore] = ReplicatedStore,
-    wall_clock: Callable[[], float] = trio.current_time,
 ) -> AsyncIterator[RunningNode]:
-    """Run a node until the block ends.
+    """Run a node until the block ends. `open_catalog` describes the arguments and the errors.
 
-    Args:
-        config: its settings.
-        features: what it offers.
-        network: its transports in the gossip pool of its data centre.
-        home: its disk.
-        wan: its transports in the WAN gossip pool; `None`: it is not in it.
-        trust: the certificates that `RunningNode.renew_certificates` reads again.
-        discover: returns more addresses to join.
-        reload: answers `Reload`.
-        random: the source of all random decisions.
-        machine: makes the replicated state machine.
-        wall_clock: returns the time of day, in seconds since 1970.
-
-    Raises:
-        ConfigError: the features do not fit each other or the settings.
-        StartError: the node cannot run with these settings, or no address in `join` answers.
-        AgentFailed: the server had to stop; the block was cancelled.
-
+    `network` has its transports in its data centre, and `wan` those between the data centres.
     """
+    if not isinstance(registry, BaseRegistry):
+        raise ConfigError(
+            f"the registry must be a new object of a subclass of BaseRegistry, such as "
+            f"`Registry()`, not {registry!r:.100}"
+        )
     random = random or Random()
-    versions = FeatureSet((CLUSTER, *features)).supported
-    requests = requests_of(kernel_requests(), features)
-    server = ServerPlan(
-        partial(machine, (CLUSTER, *features)),
-        parts=[part for feature in features for part in feature.on_server],
-        leader_work=[work for feature in features for work in feature.on_leader],
-    )
     async with AsyncExitStack() as stack:
         pool = None
         if wan is not None:
             pool = await stack.enter_async_context(open_pool(config, wan, random))
         membership = await stack.enter_async_context(
-            open_membership(config, network, home, features=versions, random=random)
+            open_membership(config, network, home, random=random)
         )
         exits = stack.enter_context(ExitStack())
         nursery = await stack.enter_async_context(background_tasks())
         node = RunningNode(
-            membership,
-            features,
-            requests,
-            parts=[part for feature in features for part in feature.on_agent],
-            server=server,
-            network=network,
-            pool=pool,
-            nursery=nursery,
-            exits=exits,
-            random=random,
-            wall_clock=wall_clock,
-            trust=trust,
-            reload=reload,
+            membership, registry, options, pool=pool, nursery=nursery, exits=exits, random=random
         )
         await membership.join(discover)
         await node.start()

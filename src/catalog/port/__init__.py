@@ -1,1 +1,1 @@
-"""The one port of an agent, which gossip, Raft and the calls of its own methods share."""
+"""An agent's port: gossip, Raft, and the calls of the methods that the agent offers."""

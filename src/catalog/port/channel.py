@@ -1,31 +1,34 @@
-"""Frames on one connection, with limits in both directions.
+"""Frames on one stream, with limits in both directions.
 
-A frame is sent by the task that adds it. Only what the kernel does not take at once is queued for a
-task of its own, and leaves together with the frames that follow. Senders limit the memory: they
-wait for `room` before they add a frame.
+All have this layout, in big-endian order:
+
+    length u32 · kind u8 · unused u8 · number i64 · length of the label u16 · label · body
+
+Release 0.5 has the same layout, so each end can read why the other one refuses it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
+from struct import Struct
+from typing import Final, NamedTuple
 
 import trio
 
 from catalog.errors import ProtocolError
-from catalog.port.frames import Frame, FrameReader, encode
 from quorumkit.streams import Bytes, encrypt_for, raw_stream, receive_next, send_now
 
-CHUNK_BYTES = 65_536
-"""Size of a write."""
-WAITING_BYTES_MAX = 1024 * 1024
+HELLO, CALL, CANCEL, RESULT, FAILURE, PING = range(6)
+"""The kinds of frames."""
+LENGTH_BYTES: Final = 4
+HEADER: Final = Struct(">BxqH")
+CHUNK_BYTES: Final = 65_536
+"""The size of a write."""
+UNSENT_BYTES_MAX: Final = 1 << 20
 """`room` waits while more than this waits to be sent."""
-SEND_SECONDS_MAX = 30.0
+SEND_SECONDS_MAX: Final = 30.0
 """A peer that does not accept `CHUNK_BYTES` in this time counts as gone."""
-PROGRESS_SECONDS = 0.25
-"""The least time between two reports that a frame is still arriving."""
-
-FAULTS = (
+FAULTS: Final = (
     OSError,
     ProtocolError,
     trio.BrokenResourceError,
@@ -35,81 +38,91 @@ FAULTS = (
 """The errors of a connection. They end the connection, and never the agent."""
 
 
-class FrameStream:
-    """Sends and receives frames on a stream; `write` must run in a separate task."""
+class Frame(NamedTuple):
+    """One message. The caller numbers its calls from 1, and each answer has its call's number."""
 
-    def __init__(self, stream: trio.abc.Stream, *, frame_bytes_max: int) -> None:
-        self._stream = stream
-        self._reader = FrameReader(frame_bytes_max=frame_bytes_max)
-        self._waiting: list[Bytes] = []
-        self._waiting_bytes = 0
-        """Bytes that were not sent yet."""
-        self._wakeup = trio.Event()
-        self._drained = trio.Event()
-        self._closed = False
-        self.heard = trio.current_time()
+    kind: int
+    number: int = 0
+    label: str = ""
+    """The name of a method, or the code of an error."""
+    body: bytes = b""
+
+    def to_bytes(self) -> bytes:
+        """Return the frame with its length in front."""
+        label = self.label.encode()
+        header = HEADER.pack(self.kind, self.number, len(label)) + label
+        return (len(header) + len(self.body)).to_bytes(LENGTH_BYTES) + header + self.body
+
+
+def decode(data: bytes) -> Frame:
+    """Return the frame in `data`, which follows its length; raise `ProtocolError` if invalid."""
+    if len(data) < HEADER.size:
+        raise ProtocolError("a frame is shorter than its header")
+    kind, number, label_bytes = HEADER.unpack_from(data)
+    start = HEADER.size + label_bytes
+    if start > len(data):
+        raise ProtocolError("a frame is shorter than its label")
+    return Frame(kind, number, data[HEADER.size : start].decode(errors="replace"), data[start:])
+
+
+def frame_length(start: Bytes, limit: int) -> int:
+    """Return the length with which a frame begins; raise `ProtocolError` if it is too high."""
+    if (length := int.from_bytes(start[:LENGTH_BYTES])) > limit:
+        raise ProtocolError(f"a frame of {length} bytes; the limit is {limit}")
+    return length
+
+
+class FrameStream:
+    """Sends and receives frames; `write` must run in a task. All methods raise `FAULTS`."""
+
+    def __init__(self, stream: trio.abc.Stream, frame_bytes_max: int) -> None:
+        self.stream, self._frame_bytes_max = stream, frame_bytes_max
+        self._received, self._unsent = bytearray(), bytearray()
+        self._has_unsent, self._senders = trio.Event(), trio.lowlevel.ParkingLot()
+        self.heard_at = trio.current_time()
         """The time at which the last bytes arrived."""
-        self.on_progress: Callable[[], None] = lambda: None
-        """Called now and then while a large frame arrives slowly."""
 
     def put(self, frame: Frame) -> None:
         """Send a frame as far as the kernel takes it, and queue the rest; call `room` before."""
-        prepare = encrypt_for if self._waiting_bytes else send_now
-        if rest := prepare(self._stream, encode(frame)):
-            self._waiting.append(rest)
-            self._waiting_bytes += len(rest)
-            self._wakeup.set()
-
-    @property
-    def full(self) -> bool:
-        """True if `room` would wait."""
-        return self._waiting_bytes > WAITING_BYTES_MAX and not self._closed
+        prepare = encrypt_for if self._unsent else send_now
+        if rest := prepare(self.stream, frame.to_bytes()):
+            self._unsent += rest
+            self._has_unsent.set()
 
     async def room(self) -> None:
-        """Wait until the queue is short enough, or the channel is closed."""
-        while self.full:
-            await self._drained.wait()
-
-    async def flush(self) -> None:
-        """Send the queued frames; only while `write` does not run."""
-        data, self._waiting = b"".join(self._waiting), []
-        view = memoryview(data)
-        for start in range(0, len(view), CHUNK_BYTES):
-            with trio.fail_after(SEND_SECONDS_MAX):
-                await raw_stream(self._stream).send_all(view[start : start + CHUNK_BYTES])
-        self._waiting_bytes -= len(data)
+        """Wait until the queue is short enough. This is no checkpoint."""
+        while len(self._unsent) > UNSENT_BYTES_MAX:
+            await self._senders.park()
 
     async def write(self) -> None:
-        """Send queued frames until cancelled; raise one of `FAULTS` if the connection fails."""
-        while True:
-            await self._wakeup.wait()
-            self._wakeup = trio.Event()
-            await self.flush()
-            self._drained.set()
-            self._drained = trio.Event()
+        """Send the queued frames, until cancelled."""
+        try:
+            while True:
+                await self._has_unsent.wait()
+                while chunk := self._unsent[:CHUNK_BYTES]:
+                    with trio.fail_after(SEND_SECONDS_MAX):
+                        await raw_stream(self.stream).send_all(chunk)
+                    del self._unsent[: len(chunk)]
+                self._has_unsent = trio.Event()
+                self._senders.unpark_all()
+        finally:
+            self._unsent.clear()
+            self._senders.unpark_all()
 
-    async def receive(self) -> list[Frame]:
-        """Return the next frames, at least one; none at the end of the stream.
-
-        Raises one of `FAULTS`.
-        """
-        reported = inf
+    async def receive(self, on_part: Callable[[], None] = lambda: None) -> Frame | None:
+        """Return the next frame, or `None` at the end. Call `on_part` while a large one arrives."""
+        received = self._received
         while True:
-            data = await receive_next(self._stream)
-            self.heard = trio.current_time()
-            if not data:
-                if self._reader.buffered:
+            if len(received) >= LENGTH_BYTES:
+                end = LENGTH_BYTES + frame_length(received, self._frame_bytes_max)
+                if len(received) >= end:
+                    frame = decode(bytes(received[LENGTH_BYTES:end]))
+                    del received[:end]
+                    return frame
+                on_part()
+            if not (data := await receive_next(self.stream)):
+                if received:
                     raise ProtocolError("the stream ended within a frame")
-                return []
-            if frames := self._reader.feed(data):
-                return frames
-            reported = min(reported, self.heard)
-            if self.heard - reported >= PROGRESS_SECONDS:
-                reported = self.heard
-                self.on_progress()
-
-    async def close(self) -> None:
-        """Close the stream at once."""
-        self._closed = True
-        self._drained.set()
-        await trio.aclose_forcefully(self._stream)
+                return None
+            received += data
+            self.heard_at = trio.current_time()

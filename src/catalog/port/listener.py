@@ -16,13 +16,13 @@ from typing import Final, cast
 
 import trio
 
+import rumor
 from catalog.errors import StartError
 from catalog.log import log_event
 from quorumkit.addresses import Address, format_address
 from quorumkit.handshakes import Handshakes
 from quorumkit.listeners import peer_host
 from quorumkit.outage import Outage
-from rumor.trio.ports import open_sockets
 
 MAGIC_BYTES: Final = 4
 PEEK_SECONDS_MAX = 5.0
@@ -177,7 +177,7 @@ async def open_listener(
 async def _listen(bind: Address) -> trio.SocketListener:
     try:
         # The address is advertised, so a host name must give the same one as in earlier releases.
-        port = await open_sockets(bind, ipv4_first=False)
+        port = await rumor.open_sockets(bind, ipv4_first=False)
     except OSError as error:
         reason = error.strerror or str(error)
         if error.errno == errno.EADDRINUSE:

@@ -2,33 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Protocol
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Final, Protocol
 
+import trio
+
+import quorum.net
 import rumor
+from catalog.port.channel import FAULTS
 from catalog.port.connections import Connections
-from catalog.rpc.request import Request
-from catalog.port.serving import Dispatch
+from catalog.port.offers import Offers
+from catalog.port.serving import Answer, Serving
 
-if TYPE_CHECKING:
-    from quorum.net.link import Link
+REGISTRY: Final = "registry"
+"""The purpose of a stream for a client of `quorum`. Its detail is a data centre, or empty."""
 
 
 class Network(Protocol):
     """The transports of an agent in one gossip pool: sockets, or a model of them."""
 
-    @property
-    def connections(self) -> Connections:
-        """Sends requests to the other agents of the pool."""
-
-    @property
-    def incoming(self) -> int:
-        """The number of connections that others have opened to this agent."""
-
-    @property
-    def waiting(self) -> int:
-        """The number of their requests that wait for a change (blocking queries)."""
+    connections: Connections
+    serving: Serving
 
     @property
     def expects_call(self) -> bool:
@@ -37,8 +31,22 @@ class Network(Protocol):
     def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
         """Open the gossip agent; the settings are those of `rumor.open_agent`."""
 
-    def open_links(self) -> Link:
+    def open_links(self) -> quorum.net.Link:
         """Return the links of the Raft server to the others of its cluster."""
 
-    async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:
-        """Answer other agents' requests of these types until cancelled."""
+    async def serve(self, answer: Answer, offers: Offers) -> None:
+        """Accept connections, and answer their calls of these methods, until cancelled."""
+
+
+async def join_streams(one: trio.abc.Stream, other: trio.abc.Stream) -> None:
+    """Pass all bytes on in both directions until either stream ends, and close both."""
+
+    async def carry(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
+        with suppress(*FAULTS):
+            async for data in source:
+                await target.send_all(data)
+        nursery.cancel_scope.cancel()
+
+    async with one, other, trio.open_nursery() as nursery:
+        nursery.start_soon(carry, one, other)
+        nursery.start_soon(carry, other, one)

@@ -20,10 +20,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeAlias, TypeVar
 
-from attrs import frozen
+from attrs import field, frozen
 
 from catalog.errors import ProtocolError
-from catalog.needs import UNRESTRICTED, Caller, Need, needs_of
+from catalog.needs import Caller, Need, needs_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -65,8 +65,8 @@ class AgentCall:
     """One call of an offered method."""
 
     offer: Offer
-    arguments: Mapping[str, Any]
-    token: str = ""
+    arguments: Mapping[str, Any] = field(repr=False)
+    token: str = field(default="", repr=False)
     datacenter: str = ""
     """The data centre of the agent that answers; empty: the agent that is called."""
 
@@ -110,6 +110,14 @@ def call_of(
     return AgentCall(offer, offer.bind(args, kwargs), token, datacenter)
 
 
+def not_offered(name: str) -> ProtocolError:
+    """Return the error for a call of a method that an agent lacks."""
+    return ProtocolError(
+        f"this agent does not offer {name[:100]}: open it with a registry that has that, or "
+        f"upgrade it"
+    )
+
+
 class Guard(Protocol):
     """Decides about the calls that an agent answers; see `catalog.node.access`."""
 
@@ -141,9 +149,11 @@ class Offers:
         """Run a call here, as far as the guard allows it."""
         offer, arguments = call.offer, call.arguments
         if (owner := self._owners.get(offer.name)) is None:
-            raise ProtocolError(f"this agent does not offer {offer.name}: its registry lacks that")
+            raise not_offered(offer.name)
         if offer.to_anyone:
-            return await offer.method(owner, UNRESTRICTED, **arguments)
+            unchecked = Caller()
+            unchecked.token = call.token
+            return await offer.method(owner, unchecked, **arguments)
         return await guard.answer(
             call,
             lambda: needs_of(offer.method, owner, arguments),

@@ -43,6 +43,10 @@ class Copy:
         """True while a server with a leader reports the changes."""
         self.current_at = -inf
         """The last time at which it was connected."""
+        self.lost_at = trio.current_time()
+        """When it was made, or else when it last lost its server."""
+        self.rewinds = 0
+        """How often the index has decreased, as it may after a recovery of the cluster."""
         self.readers, self.ends_at, self.scope = 0, 0.0, trio.CancelScope()
         self._error: Exception | None = None
         self._waiting = trio.lowlevel.ParkingLot()
@@ -63,8 +67,9 @@ class Copy:
         """Take each new result, until the copy is dropped or its query fails."""
         try:
             with self.scope:
-                async for self.reply in self.source:
-                    self.connected, self.current_at = True, trio.current_time()
+                async for reply in self.source:
+                    self.rewinds += self.reply is not None and reply.index < self.reply.index
+                    self.reply, self.connected, self.current_at = reply, True, trio.current_time()
                     current_turns().let_in(self._waiting)
         except Exception as error:  # noqa: BLE001 - its readers get it
             self._error = error
@@ -77,6 +82,7 @@ class Copy:
         if self.connected:
             self.current_at = trio.current_time()
         if self.connected != was_connected:
+            self.lost_at = trio.current_time()
             current_turns().let_in(self._waiting)
 
 

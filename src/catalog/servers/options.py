@@ -19,7 +19,8 @@ class Consistency(enum.Enum):
 
     DEFAULT = "default"
     """Linearizable: the result contains every write that was acknowledged before the read began.
-    This is also what Consul calls `consistent`."""
+    This is also what Consul calls `consistent`. A blocking query that ends with a change has the
+    result of that change, or of a later one."""
     STALE = "stale"
     """Any server answers at once; its replica may be behind, and the result says by how much."""
 

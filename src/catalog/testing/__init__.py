@@ -1,11 +1,11 @@
-"""Tools to test features: real nodes on a network in memory, in virtual time, under faults.
+"""Tools to test registries: real agents on a network in memory, in virtual time, under faults.
 
-    async def work(node):
-        await node.do(Offer(Worker(node.name, "h100")))
-        assert any(one.name == node.name for one in await node.read(Workers()))
+    async def work(agent):
+        await agent.do(Gpus.add, Worker(agent.name, "h100"))
+        assert agent.name in await agent.read(Gpus.names)
 
     def test_gpus():
-        simulate(GPUS, workload=work)
+        simulate(Gpus, workload=work)
 
 `simulate` draws the faults from a seed. With `open_cluster` a test chooses them itself.
 See `docs/reference/simulations.md`.

@@ -1,10 +1,10 @@
 """Real nodes in one process, for tests that crash and partition them.
 
 async def test_a_claim_survives_the_leader(autojump_clock):
-    async with open_cluster(GPUS) as cluster:
-        await cluster.nodes["c1"].do(Claim("h100", "training"))
+    async with open_cluster(Gpus) as cluster:
+        await cluster.nodes["c1"].do(Gpus.claim, "h100", "training")
         await cluster.crash((await cluster.leader()).name)
-        assert await cluster.nodes["c1"].read(Workers(free="h100")) == ()
+        assert await cluster.nodes["c1"].read(Gpus.free, "h100") == ()
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from hashlib import sha256
 from random import Random
 from typing import Final, TypeAlias, TypeVar
 from uuid import UUID
@@ -24,32 +23,39 @@ from attrs import define, field
 import quorum
 import quorum.storage
 import rumor
+from catalog.agent import Agent, LeaderWork, for_node
+from catalog.api import Client
+from catalog.client.remote import HOLD_SECONDS, RemoteAgent
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.data_directory import DataDirectory
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.node.compose import compose
-from catalog.node.feature import Feature
-from catalog.node.running import RunningNode
+from catalog.node.running import NodeOptions
 from catalog.node.server import RunningServer
+from catalog.port.handshake import Handshake
+from catalog.registry.base import BaseRegistry
+from catalog.registry.standard import Registry
 from catalog.testing.network import Network, Transports
-from quorum.config import Tuning
-from quorum.trio.server import simulate_crash
+from quorum.testing import simulate_crash
 from quorumkit.addresses import Address, format_address
 from quorumkit.nursery import background_tasks
 from quorumkit.simulation.scheduling import without_threads
 
 LOOK_SECONDS: Final = 0.1
-"""The interval at which the replicas are compared, and at which `Cluster` polls."""
+"""The interval at which `Cluster` polls."""
+COMPARISON_SECONDS: Final = 4.0
+"""The time that the servers get to compare their last states."""
 WAIT_SECONDS_MAX: Final = 120.0
 """Virtual time after which `Cluster.leader` and `Cluster.settle` give up."""
 RAFT: Final = quorum.Config(
-    heartbeat=0.1, election_timeout=0.6, tail_entries=10, tuning=Tuning(snapshot_entries=40)
+    heartbeat=0.1, election_timeout=0.6, tail_entries=10, tuning=quorum.Tuning(snapshot_entries=40)
 )
 """Snapshots are so frequent that a server that was away restores one."""
 
 T = TypeVar("T")
 Configure: TypeAlias = Callable[[AgentConfig], AgentConfig]
+MakeRegistry: TypeAlias = Callable[[], BaseRegistry]
 
 
 @define
@@ -69,7 +75,7 @@ class _Machine:
     config: AgentConfig
     address: Address
     disk: _Disk
-    features: Sequence[Feature]
+    registry: MakeRegistry
     scope: trio.CancelScope | None = None
     """Cancels the node; `None`: it does not run."""
     ended: trio.Event = field(factory=trio.Event)
@@ -81,46 +87,45 @@ class Cluster:
     def __init__(
         self,
         nursery: trio.Nursery,
-        features: Sequence[Feature],
+        registry: MakeRegistry,
         voters: Sequence[str],
         *,
         random: Random,
         configure: Configure,
-        application: Callable[[RunningNode], Awaitable[object]] | None,
+        application: Callable[[Agent], Awaitable[object]] | None,
+        options: NodeOptions,
     ) -> None:
-        self.nodes: dict[str, RunningNode] = {}
-        """The running nodes by name."""
+        self.nodes: dict[str, Agent] = {}
+        """The running agents by name."""
         self._nursery = nursery
-        self._features = features
+        self._registry, self._options = registry, options
         self._random = random
         self._configure = configure
         self._application = application
         self._network = Network(Random(random.getrandbits(64)))
         self._seeds = {name: self._network.add(name) for name in voters}
         self._machines: dict[str, _Machine] = {}
-        self._states: dict[int, tuple[str, bytes]] = {}
-        """By log index: the first server that was seen there, and the digest of its state."""
 
     @property
     def servers(self) -> list[RunningServer]:
         """The running servers that take part in Raft."""
-        return [node.server for node in self.nodes.values() if node.server is not None]
+        return [one.node.server for one in self.nodes.values() if one.node.server is not None]
 
-    async def start(self, name: str, *features: Feature) -> RunningNode:
+    async def start(self, name: str, registry: MakeRegistry | None = None) -> Agent:
         """Start a node, unless it runs; return it once it has joined the others.
 
         A node that has run before keeps its data. A new one is a server if its name begins with
-        `s`. `features` replace those that it had, as in an upgrade.
+        `s`. `registry` replaces the class that it had, as in an upgrade.
         """
-        self.start_soon(name, *features)
+        self.start_soon(name, registry)
         problem = f"{name} has not joined the others, or has left again,"
         return await _until(lambda: self.nodes.get(name), problem)
 
-    def start_soon(self, name: str, *features: Feature) -> None:
+    def start_soon(self, name: str, registry: MakeRegistry | None = None) -> None:
         """Start a node as `start` does, without waiting for it."""
         machine = self._machines.get(name) or self._install(name)
         if machine.scope is None:
-            machine.features = features or machine.features
+            machine.registry = registry or machine.registry
             machine.scope, machine.ended = trio.CancelScope(), trio.Event()
             self._nursery.start_soon(self._run, machine, machine.scope)
 
@@ -129,9 +134,25 @@ class Cluster:
         machine = self._machines[name]
         if machine.scope is not None:
             if (node := self.nodes.get(name)) and node.raft:
+                self.compare()
                 simulate_crash(node.raft)
             machine.scope.cancel()
             await machine.ended.wait()
+
+    @asynccontextmanager
+    async def connect(
+        self, *names: str, token: str = "", hold: float = HOLD_SECONDS
+    ) -> AsyncIterator[Client]:
+        """Connect to these agents as `catalog.connect` does. No partition concerns the client."""
+        addresses = [self._machines[name].address for name in names]
+        kind, random = type(self._registry()), Random(self._random.getrandbits(64))
+        async with background_tasks() as nursery:
+            connections = self._network.connections("", Handshake("", ""), nursery)
+            agent = RemoteAgent(
+                connections, addresses, nursery, kind, hold=hold, token=token, random=random
+            )
+            await agent.start(wait=False)
+            yield Client(agent)
 
     def partition(self, *names: str, one_way: bool = False) -> None:
         """Cut these nodes off from all others until `heal`; `one_way`: they still hear them."""
@@ -145,10 +166,10 @@ class Cluster:
         """End all partitions and losses."""
         self._network.heal()
 
-    async def leader(self) -> RunningNode:
-        """Wait until exactly one running server leads, and return its node."""
+    async def leader(self) -> Agent:
+        """Wait until exactly one running server leads, and return its agent."""
 
-        def find() -> RunningNode | None:
+        def find() -> Agent | None:
             leaders = [one for one in self.nodes.values() if one.raft and one.raft.is_leader]
             return leaders[0] if len(leaders) == 1 else None
 
@@ -159,27 +180,31 @@ class Cluster:
         await self.leader()
 
         def equally_far() -> bool:
-            if len(self.servers) < sum(node.config.server for node in self.nodes.values()):
+            if len(self.servers) < sum(one.node.config.server for one in self.nodes.values()):
                 return False
             last = max(server.raft.statistics().last_index for server in self.servers)
             return all(server.raft.applied_index == last for server in self.servers)
 
         await _until(equally_far, "the servers have not applied the same entries")
-        self.compare()
+        await self.wait_compared()
+
+    async def wait_compared(self) -> None:
+        """Give the servers a moment to compare the states that they have now, and `compare`."""
+        goal = min((server.raft.applied_index for server in self.servers), default=0)
+        with trio.move_on_after(COMPARISON_SECONDS):
+            while len(self.servers) > 1:
+                self.compare()
+                if all(server.raft.statistics().compared >= goal for server in self.servers):
+                    return
+                await trio.sleep(LOOK_SECONDS)
 
     def compare(self) -> None:
-        """Raise `AssertionError` if a server has another state than one that was at its index."""
+        """Raise `AssertionError` if the servers have found that their states differ."""
         for server in self.servers:
-            name, index = server.node.name, server.raft.applied_index
-            if self._states.get(index, ("",))[0] == name or not index:
-                continue
-            digest = sha256(_joined(server.db.state_digest())).digest()
-            other, expected = self._states.setdefault(index, (name, digest))
-            if digest != expected:
+            if (difference := server.raft.statistics().last_difference) is not None:
                 raise AssertionError(
-                    f"{name} and {other} have different states after entry {index}: a command or "
-                    f"a trigger uses a clock, random numbers, the order of a set, or state outside "
-                    f"the tables"
+                    f"{server.raft.id} reports different states: {difference}. A command uses a "
+                    f"clock, random numbers, the order of a set, or state outside the registry"
                 )
 
     def _install(self, name: str) -> _Machine:
@@ -198,7 +223,7 @@ class Cluster:
         )
         config = self._configure(config)
         disk = _Disk(None, BootstrapState(name, config.cluster))
-        machine = self._machines[name] = _Machine(config, address, disk, self._features)
+        machine = self._machines[name] = _Machine(config, address, disk, self._registry)
         return machine
 
     async def _run(self, machine: _Machine, scope: trio.CancelScope) -> None:
@@ -206,13 +231,19 @@ class Cluster:
         try:
             with scope:
                 async with background_tasks() as nursery:
-                    network = Transports(self._network, machine.address, config.datacenter, nursery)
+                    handshake = Handshake(config.cluster, config.name, config.datacenter)
+                    network = Transports(self._network, machine.address, handshake, nursery)
                     async with compose(
-                        config, machine.features, network, machine.disk, random=random
+                        config,
+                        machine.registry(),
+                        network,
+                        machine.disk,
+                        self._options,
+                        random=random,
                     ) as node:
-                        self.nodes[config.name] = node
+                        agent = self.nodes[config.name] = Agent(node)
                         if self._application is not None:
-                            node.nursery.start_soon(self._application, node)
+                            node.nursery.start_soon(self._application, agent)
                         await node.left.wait()
         finally:
             self.nodes.pop(config.name, None)
@@ -222,20 +253,23 @@ class Cluster:
 
 @asynccontextmanager
 async def open_cluster(
-    *features: Feature,
+    registry: MakeRegistry = Registry,
+    *,
+    on_leader: Sequence[LeaderWork] = (),
     servers: int = 3,
     clients: int = 1,
     seed: int = 0,
     configure: Configure = lambda config: config,
-    application: Callable[[RunningNode], Awaitable[object]] | None = None,
+    application: Callable[[Agent], Awaitable[object]] | None = None,
 ) -> AsyncIterator[Cluster]:
-    """Run nodes with these features on a network in memory, from their first leader on.
+    """Run agents on a network in memory, from their first leader on.
 
     Use trio's `MockClock` (pytest-trio: `autojump_clock`), so that timeouts take no time. With that
     clock, `trio.to_thread.run_sync` calls its function directly while the block lasts.
 
     Args:
-        features: those of every node.
+        registry: the replicated class, or a function that makes a new object of it.
+        on_leader: see `open_catalog`.
         servers: the number of servers that bootstrap the cluster; they are `s1`, `s2` and so on.
         clients: the number of other members; they are `c1`, `c2` and so on.
         seed: determines the random decisions of the nodes and of the network.
@@ -243,7 +277,7 @@ async def open_cluster(
         application: runs on each node after each of its starts, and is cancelled by a crash.
 
     Raises:
-        AssertionError: two replicas differ, or a command, a query or a handler has raised an
+        AssertionError: two replicas differ, or an offered method or the leader's work has raised an
             unexpected exception, which is the cause. The error of a node ends the block too.
 
     """
@@ -254,11 +288,12 @@ async def open_cluster(
         async with background_tasks() as nursery:
             cluster = Cluster(
                 nursery,
-                features,
+                registry,
                 voters,
                 random=Random(seed),
                 configure=configure,
                 application=application,
+                options=NodeOptions(on_leader=[for_node(one) for one in on_leader], check=1),
             )
             for name in names:
                 cluster.start_soon(name)
@@ -266,19 +301,8 @@ async def open_cluster(
                 await cluster.start(name)
             await _until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
             await cluster.leader()
-            nursery.start_soon(_keep_comparing, cluster)
             yield cluster
-            cluster.compare()
-
-
-def _joined(chunks: bytes | Iterator[bytes]) -> bytes:
-    return chunks if isinstance(chunks, bytes) else b"".join(chunks)
-
-
-async def _keep_comparing(cluster: Cluster) -> None:
-    while True:
-        await trio.sleep(LOOK_SECONDS)
-        cluster.compare()
+            await cluster.wait_compared()
 
 
 async def _until(find: Callable[[], T | None], problem: str) -> T:
@@ -293,7 +317,7 @@ async def _until(find: Callable[[], T | None], problem: str) -> T:
 
 @contextmanager
 def _raising_logged_faults() -> Iterator[None]:
-    """Fail for an exception that a node has logged and survived, such as that of a command."""
+    """Fail for an exception that a node has logged and survived, as in an offered method."""
     faults: list[logging.LogRecord] = []
 
     def note(record: logging.LogRecord) -> bool:

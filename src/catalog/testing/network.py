@@ -1,14 +1,15 @@
-"""One network in memory for gossip, Raft and requests, which can be partitioned.
+"""One network in memory for gossip, Raft and calls, which can be partitioned.
 
-Gossip and Raft use the networks of `rumor` and `quorum`. Requests use the real connections on
+Gossip and Raft use the networks of `rumor` and `quorum`. Calls use the real connections on
 streams in memory, so every command and result is encoded as in production.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from math import inf
 from random import Random
 from typing import Any, Final
 
@@ -23,16 +24,11 @@ from trio.testing import (
 import quorum
 import quorum.net
 import rumor
-from catalog.port.channel import FAULTS, FrameStream
-from catalog.port.connections import DIAL_SECONDS_MAX, Connection, SocketConnections
-from catalog.port.errors import Unreachable
-from catalog.port.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSIONS, Hello
-from catalog.port.identity import ClusterIdentity
-from catalog.rpc.request import Request
-from catalog.port.serving import WAITING_TOTAL_MAX, Calls, Decoder, Dispatch, Greeting
-from quorum.net.memory import MemoryLink
-from quorumkit.addresses import Address, format_address
-from rumor.trio.memory import MemoryNetwork, MemoryPort
+from catalog.port.connections import Connections
+from catalog.port.handshake import Handshake
+from catalog.port.offers import Offers
+from catalog.port.serving import Answer, Serving
+from quorumkit.addresses import Address, parse_address
 
 DELAY_SECONDS: Final = 0.002
 """The time that a request, an answer or a message of Raft travels."""
@@ -46,8 +42,7 @@ class Network:
         self.raft = _RaftNetwork(self, random)
         self.listening: dict[Address, trio.MemorySendChannel[trio.abc.Stream]] = {}
         """The nodes that accept connections."""
-        self.identities: dict[Address, ClusterIdentity] = {}
-        """The clusters that they would name in a handshake."""
+        self._random = random
         self._names: dict[Address, str] = {}
         self._cuts: set[tuple[str, str]] = set()
 
@@ -81,12 +76,24 @@ class Network:
         self._cuts.clear()
         self.lose(0.0)
 
-    def connect(self, source: str, target: str) -> tuple[trio.abc.Stream, trio.abc.Stream]:
-        """Return both ends of a stream. After data was lost in one direction, no more arrives."""
+    def connections(self, name: str, handshake: Handshake, nursery: trio.Nursery) -> Connections:
+        """Return the connections of the node or the client with a name."""
+        random, open_stream = Random(self._random.getrandbits(64)), partial(self._connect, name)
+        return Connections(nursery, handshake, random=random, open_stream=open_stream)
+
+    async def _connect(self, source: str, where: str) -> trio.abc.Stream:
+        """Open a stream. After data was lost in one direction, no more arrives."""
+        target = self.name_at(address := parse_address(where))
+        if not (self.reaches(source, target) and self.reaches(target, source)):
+            await trio.sleep_forever()
+        await trio.sleep(DELAY_SECONDS)
+        if address not in self.listening:
+            raise ConnectionRefusedError
         near, far = memory_stream_pair()
         self._carry(near.send_stream, far.receive_stream, source, target)
         self._carry(far.send_stream, near.receive_stream, target, source)
-        return near, far
+        self.listening[address].send_nowait(far)
+        return near
 
     def _carry(
         self, sent: MemorySendStream, received: MemoryReceiveStream, source: str, target: str
@@ -102,15 +109,19 @@ class Network:
             await trio.sleep(DELAY_SECONDS)
             pump()
 
-        sent.send_all_hook, sent.close_hook = travel, pump
+        def close() -> None:
+            with suppress(trio.BrokenResourceError):  # closing a socket never fails
+                pump()
+
+        sent.send_all_hook, sent.close_hook = travel, close
 
 
-class _GossipNetwork(MemoryNetwork):
+class _GossipNetwork(rumor.MemoryNetwork):
     def __init__(self, network: Network, random: Random) -> None:
         super().__init__(random)
         self._network = network
 
-    def find(self, source: Address, to: Address) -> MemoryPort | None:
+    def find(self, source: Address, to: Address) -> Any:
         names = map(self._network.name_at, (source, to))
         return super().find(source, to) if self._network.reaches(*names) else None
 
@@ -120,90 +131,39 @@ class _RaftNetwork(quorum.MemoryNetwork):
         super().__init__(delay=DELAY_SECONDS, random=random)
         self._network = network
 
-    def reach(self, source: str, target: str) -> MemoryLink | None:
+    def reach(self, source: str, target: str) -> Any:
         return super().reach(source, target) if self._network.reaches(source, target) else None
-
-
-class _Connections(SocketConnections):
-    def __init__(self, nursery: trio.Nursery, network: Network, name: str) -> None:
-        hello = Hello(VERSIONS, "", name)
-        super().__init__(nursery, hello, trust=None, claims=lambda *_: (), source=None)
-        self._network = network
-        self._name = name
-
-    async def _dial(self, address: Address) -> Connection:
-        network, where = self._network, format_address(address)
-        source, target = self._name, network.name_at(address)
-        passes = network.reaches(source, target) and network.reaches(target, source)
-        await trio.sleep(DELAY_SECONDS if passes else DIAL_SECONDS_MAX)
-        if not passes or address not in network.listening:
-            raise Unreachable(f"no agent was reached at {where}")
-        theirs = network.identities[address].id
-        if not self.identity.accepts(theirs):
-            raise Unreachable(f"the agent at {where} belongs to another cluster")
-        near, far = network.connect(source, target)
-        network.listening[address].send_nowait(far)
-        return Connection(
-            FrameStream(near, frame_bytes_max=ANSWER_BYTES_MAX), where, self.identity, theirs
-        )
 
 
 class Transports:
     """One node's end of the network; see `catalog.port.network.Network`."""
 
-    incoming = waiting = 0
+    expects_call = False
+    """A node of the model never loses its disk."""
 
     def __init__(
-        self, network: Network, address: Address, datacenter: str, nursery: trio.Nursery
+        self, network: Network, address: Address, handshake: Handshake, nursery: trio.Nursery
     ) -> None:
-        self._network = network
-        self._address = address
-        self._datacenter = datacenter
-        self._name = network.name_at(address)
-        self.connections = _Connections(nursery, network, self._name)
+        self._network, self._address, self._name = network, address, network.name_at(address)
+        self.connections = network.connections(self._name, handshake, nursery)
+        self.serving = Serving(handshake)
 
     def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
         """Open the gossip agent."""
         open_port = self._network.gossip.open_port
         return rumor.open_agent(name, bind=self._address, open_port=open_port, **settings)
 
-    @property
-    def expects_call(self) -> bool:
-        """False: a node of the model never loses its disk."""
-        return False
-
     def open_links(self) -> quorum.net.Link:
         """Return the links of the Raft server."""
         return self._network.raft.link(self._name)
 
-    async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:
-        """Answer the requests of other nodes until cancelled."""
-        arrivals, streams = trio.open_memory_channel[trio.abc.Stream](float("inf"))
-        serve = partial(self._serve, answer, Decoder(kinds))
+    async def serve(self, answer: Answer, offers: Offers) -> None:
+        """Answer the calls of other nodes until cancelled."""
+        arrivals, streams = trio.open_memory_channel[trio.abc.Stream](inf)
         self._network.listening[self._address] = arrivals
-        self._network.identities[self._address] = self.connections.identity
         try:
             async with trio.open_nursery() as nursery:
                 async for stream in streams:
-                    nursery.start_soon(serve, stream)
+                    nursery.start_soon(self.serving.serve, answer, offers, stream)
         finally:
             del self._network.listening[self._address]
-
-    async def _serve(self, answer: Dispatch, decoder: Decoder, stream: trio.abc.Stream) -> None:
-        channel = FrameStream(stream, frame_bytes_max=CALL_BYTES_MAX)
-        greeting = Greeting(channel, Hello(VERSIONS, "", self._name), self.connections.identity)
-        limit = trio.CapacityLimiter(WAITING_TOTAL_MAX)
-        try:
-            async with stream, trio.open_nursery() as nursery:
-                nursery.start_soon(channel.write)
-                Calls(
-                    channel,
-                    greeting,
-                    decoder,
-                    answer,
-                    nursery,
-                    waiting=limit,
-                    datacenter=self._datacenter,
-                ).start()
-        except* FAULTS:
-            pass  # they only end this connection

@@ -1,4 +1,4 @@
-"""`simulate`: runs features and their users on real nodes, under faults that a seed determines."""
+"""`simulate`: runs a registry and its users on real nodes, under faults from a seed."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Final
 import trio
 from attrs import frozen
 
+from catalog.agent import Agent, LeaderWork
 from catalog.errors import Indeterminate, SessionLost, Unavailable
-from catalog.node.feature import Feature
-from catalog.node.running import RunningNode
-from catalog.testing.cluster import Cluster, Configure, open_cluster
+from catalog.registry.standard import Registry
+from catalog.testing.cluster import Cluster, Configure, MakeRegistry, open_cluster
 from quorumkit.simulation.faults import describe_partition, disturb
 from quorumkit.simulation.run import Run, describe, objection
 from quorumkit.simulation.seeds import require_valid, run_seeds
@@ -31,29 +31,32 @@ CALM_SECONDS: Final = 20.0
 
 
 def simulate(
-    *features: Feature,
-    workload: Callable[[RunningNode], Awaitable[object]],
-    outcome: Callable[[RunningNode], object] | None = None,
+    registry: MakeRegistry = Registry,
+    *,
+    workload: Callable[[Agent], Awaitable[object]],
+    outcome: Callable[[Agent], object] | None = None,
+    on_leader: Sequence[LeaderWork] = (),
     seeds: Iterable[int] = range(3),
     seconds: float = 30.0,
     servers: int = 3,
     clients: int = 2,
     configure: Configure = lambda config: config,
 ) -> Counter[str]:
-    """Run features on nodes that crash, restart, lose messages and are partitioned.
+    """Run a registry on nodes that crash, restart, lose messages and are partitioned.
 
     All replicas must have the same state at the same index, also after they restored a snapshot.
-    Commands, queries and tasks must not raise unexpected exceptions. After the faults, all nodes
+    Offered methods and tasks must not raise unexpected exceptions. After the faults, all nodes
     must run again, and all servers must catch up.
 
     Args:
-        features: those of every node.
+        registry: the replicated class, or a function that makes a new object of it.
         workload: one round of the work of an application, which every node repeats; a crash cancels
             it. It raises (`assert`) if a result is impossible. `Unavailable`, `Indeterminate`,
             `SessionLost` and `trio.TooSlowError` only end one repetition, also if they come from a
             nursery. It must take its random numbers from `node.random`.
         outcome: called at the end of each run with the leader, after the workloads; raises or
             returns False if the state is wrong. It may be async.
+        on_leader: see `open_catalog`.
         seeds: one run each. `SIMULATE_SEED` in the environment replaces them.
         seconds: virtual seconds of faults in each run.
         servers: the number of servers.
@@ -74,11 +77,12 @@ def simulate(
         raise ValueError(f"clients is {clients}, must not be negative")
 
     async def play(run: Run) -> None:
-        async def work(node: RunningNode) -> None:
+        async def work(node: Agent) -> None:
             await run.repeat(partial(workload, node), pause=PAUSE_SECONDS)
 
         async with open_cluster(
-            *features,
+            registry,
+            on_leader=on_leader,
             servers=servers,
             clients=clients,
             seed=run.seed,
@@ -107,7 +111,7 @@ class _Target:
     run: Run
 
     def leaders(self) -> Sequence[str]:
-        return [server.node.name for server in self.cluster.servers if server.raft.is_leader]
+        return [server.raft.id for server in self.cluster.servers if server.raft.is_leader]
 
     async def crash(self, name: str) -> None:
         await self.cluster.crash(name)

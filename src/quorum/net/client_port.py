@@ -88,12 +88,12 @@ class ClientPort:
         await self.serve_stream(raw)
         return True
 
-    async def serve_stream(self, raw: Any) -> None:
-        """Serve a client to its end. Without TLS, `raw` may be any `trio.abc.Stream`."""
+    async def serve_stream(self, raw: Any, *, is_trusted: bool = False) -> None:
+        """Serve a client to its end. If it needs no TLS, `raw` may be any `trio.abc.Stream`."""
         assert self.serve is not None
         try:
             async with raw:
-                await self._serve(raw, self.serve)
+                await self._serve(raw, self.serve, None if is_trusted else self._tls)
         except (QuorumError, trio.TooSlowError) as error:
             self._log_refusal(str(error) or "its handshake timed out")
         except (OSError, trio.BrokenResourceError):
@@ -103,20 +103,19 @@ class ClientPort:
         with self.handshakes.limited(peer_host(raw), HANDSHAKE_TIMEOUT):
             return await raw.socket.recv(len(PREFIX), trio.socket.MSG_PEEK) == PREFIX
 
-    async def _serve(self, raw: trio.SocketStream, serve: Serve) -> None:
+    async def _serve(self, raw: trio.SocketStream, serve: Serve, tls: BaseTls | None) -> None:
         stream: Stream = raw
         names = None
-        host = peer_host(raw) if isinstance(raw, trio.SocketStream) else ""
-        with self.handshakes.limited(host, HANDSHAKE_TIMEOUT):
+        with self.handshakes.limited(peer_host(raw), HANDSHAKE_TIMEOUT):
             await raw.receive_some(len(PREFIX))
-            if self._tls is None:
+            if tls is None:
                 await read_magic(raw, len(MAGIC))
                 await _refuse_tls(raw)
             else:
-                stream = await self._tls.accept_client(raw)
-                if isinstance(self._tls, Tls):
+                stream = await tls.accept_client(raw)
+                if isinstance(tls, Tls):
                     present = certificate_names(stream)
-                    names = present if set(self._tls.clients).isdisjoint(present) else None
+                    names = present if set(tls.clients).isdisjoint(present) else None
         _make_room_for(len(self._connections) + 1)
         async with background_tasks() as nursery:
             reader = FrameReader(limit=BODY_BYTES_MAX)

@@ -54,7 +54,7 @@ from quorum.objects.everyday_values import (
     untyped_hooks,
 )
 from quorum.objects.hooks import Hooks
-from quorum.objects.object_graph import field_names, local_fields
+from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
 from quorum.objects.records import (
     as_key,
@@ -195,14 +195,13 @@ class Converter(Cbor2Converter):
         return read
 
     def _overrides(self, annotation: Any) -> dict[str, Any]:
-        """Tell cattrs which fields to omit as local, and which have types that it would misread."""
+        """Tell cattrs which fields have types that it would misread."""
 
         def with_hooks(hooks: Hooks) -> Any:
             return override(struct_hook=lambda it, _: hooks.typed(it), unstruct_hook=hooks.plain)
 
         kind = get_origin(annotation) or annotation
-        own = {one: with_hooks(self._field_hooks(annotation, one)) for one in implied_hints(kind)}
-        return own | {name: override(omit=True) for name in local_fields(kind)}
+        return {one: with_hooks(self._field_hooks(annotation, one)) for one in implied_hints(kind)}
 
     def _field_hooks(self, annotation: Any, name: str) -> Hooks:
         hooks = cache(lambda: self._hooks(field_hint(annotation, name)))  # it may refer to itself

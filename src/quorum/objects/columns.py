@@ -30,7 +30,7 @@ from quorum.objects.conversion import Form
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.hooks import Hooks
 from quorum.objects.layouts import Layout, Make
-from quorum.objects.object_graph import DEPTH_MAX, SCALARS, field_names, local_fields
+from quorum.objects.object_graph import DEPTH_MAX, SCALARS, field_names
 from quorum.objects.pydantic_models import is_model, is_simple_model
 from quorum.objects.records import (
     field_defaults,
@@ -179,7 +179,7 @@ def _is_record(kind: Any) -> bool:
         return False
     if is_model(kind):
         return is_simple_model(kind)
-    return not (local_fields(kind) or has_overrides(kind))
+    return not has_overrides(kind)
 
 
 class StoreColumns(Columns):

@@ -29,9 +29,6 @@ DEPTH_MAX: Final = 200
 BLOCK: Final = 2048
 """How many values one loop in C handles at a time. No other thread runs during such a loop."""
 
-LOCAL: Final = "quorum.local"
-"""A key in the metadata of an attrs field. Such a field is never stored or sent."""
-
 _STRINGS: Final = (str, bytes, bytearray)
 _SEQUENCES: Final = (list, tuple, deque)
 _DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
@@ -57,16 +54,10 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
     if is_model(kind):
         return tuple(model_types(kind))
     if attrs.has(kind):
-        return tuple(field.name for field in attrs.fields(kind) if LOCAL not in field.metadata)
+        return tuple(field.name for field in attrs.fields(kind))
     if dataclasses.is_dataclass(kind):
         return tuple(field.name for field in dataclasses.fields(kind))
     return None
-
-
-def local_fields(kind: Any) -> set[str]:
-    """Return the names of the fields that are marked with `LOCAL`."""
-    fields = attrs.fields(kind) if attrs.has(kind) else ()
-    return {field.name for field in fields if LOCAL in field.metadata}
 
 
 def has_more_values(root: object, limit: int) -> bool:
@@ -230,7 +221,7 @@ def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]
     return tuple(
         name
         for name, part in vars(value).items()
-        if name not in (*fields, *local_fields(type(value)))
+        if name not in fields
         and (type(part) in SCALARS or isinstance(part, _DATA) or field_names(part.__class__))
         and not _is_derived(type(value), name)
     )

@@ -13,7 +13,7 @@ import attrs
 import cbor2
 from cattrs import override
 
-from quorum.objects.object_graph import LOCAL, field_names, local_fields
+from quorum.objects.object_graph import field_names
 from quorum.objects.pydantic_models import (
     checked_type,
     is_json_value,
@@ -22,8 +22,15 @@ from quorum.objects.pydantic_models import (
     model_types,
 )
 from quorum.objects.tuples import UntypedTuple
+from quorumkit.caching import per_type
 
 _INIT_HOOKS: Final = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__")
+
+
+@per_type
+def _class_hints(kind: Any) -> Mapping[str, Any]:
+    """Evaluate a class's annotations once. That took most of the time of a large class's start."""
+    return get_type_hints(kind)
 
 
 def field_hints(kind: Any) -> dict[str, Any]:
@@ -32,9 +39,9 @@ def field_hints(kind: Any) -> dict[str, Any]:
         return model_types(kind)
     given = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
     with suppress(NameError):  # then attrs has resolved them, or they are not needed
-        given |= get_type_hints(kind)
+        given |= _class_hints(kind)
     given |= implied_hints(kind)
-    return {name: each for name, each in given.items() if name not in local_fields(kind)}
+    return given
 
 
 def implied_hints(kind: Any) -> dict[str, Any]:
@@ -62,7 +69,7 @@ def _inherited_hints(kind: Any) -> dict[str, Any]:
     bases = dict(_generic_bases(kind, {}))
     if not any(bases.values()):
         return {}
-    hints = get_type_hints(kind)
+    hints = _class_hints(kind)
     return {
         name: filled(hints[name], bases.get(base, {}))
         for base in reversed(kind.__mro__)
@@ -112,9 +119,7 @@ def types_in(*annotations: Any) -> list[Any]:
 
 def frozen_without_init(kind: Any) -> list[str]:
     """Return the fields of a frozen class that have `init=False`, so that nothing can set them."""
-    names = [
-        one.name for one in _fields(kind) if not one.init and one.name not in local_fields(kind)
-    ]
+    names = [one.name for one in _fields(kind) if not one.init]
     return names if names and is_frozen(kind) else []
 
 
@@ -126,8 +131,7 @@ def field_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
         required = kind.__required_keys__
         return {name: None if name in required else _no_default for name in get_type_hints(kind)}
     if attrs.has(kind):
-        fields = (each for each in attrs.fields(kind) if LOCAL not in each.metadata)
-        return {each.name: _attrs_default(each) for each in fields}
+        return {each.name: _attrs_default(each) for each in attrs.fields(kind)}
     return {each.name: _dataclass_default(each) for each in dataclasses.fields(kind)}
 
 

@@ -91,6 +91,7 @@ class OpenClient:
     timeout: float
     open_stream: OpenStream | None
     cluster: KnownCluster
+    random: Random | None = None
     view: View = field(factory=View)
     driver: TrioDriver = field(init=False)
     claims: Claims = field(init=False)
@@ -99,8 +100,9 @@ class OpenClient:
 
     def new_core(self) -> ClientCore:
         """Return the core for a driver."""
+        random = self.random or Random()
         return ClientCore(
-            self.cluster, self.tls, self.timeout, Random(), stays_connected=not is_uwsgi_master()
+            self.cluster, self.tls, self.timeout, random, stays_connected=not is_uwsgi_master()
         )
 
     def call(self, operation: str, *arguments: object) -> RemoteCall[Any]:
@@ -474,6 +476,7 @@ async def connect(
     tls: BaseTls | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
     open_stream: OpenStream | None = None,
+    random: Random | None = None,
 ) -> AsyncIterator[Client[S]]:
     """Use the replicated object of a cluster (`open_replica`) without being a member.
 
@@ -497,6 +500,7 @@ async def connect(
         open_stream: replaces TCP with a transport of your own (`quorum.net.CarriesClients`). This
             function of trio gets a server's `host:port`, and returns a `trio.abc.Stream` or raises
             `OSError`. Such a transport does its own encryption, and uses no secret or `tls`.
+        random: chooses the first server and the pauses; give one to make a simulation repeatable.
 
     Raises:
         ConfigError: there is no address, or an address, the secret or the timeout is invalid.
@@ -513,7 +517,8 @@ async def connect(
     servers = servers if callable(servers) else list(address_list(servers))
     if open_stream is None:
         tls = choose_tls(tls, secret, secret_file)
-    shared = OpenClient(servers, state_type, tls, timeout, open_stream, KnownCluster(servers))
+    cluster = KnownCluster(servers)
+    shared = OpenClient(servers, state_type, tls, timeout, open_stream, cluster, random)
     async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
         shared.claims = Claims(shared.driver.nursery, timeout)
         shared.claims.on_unseen_recovery = shared.view.tell_again

@@ -29,6 +29,7 @@ from quorum.testing.link_cluster import LinkFactory
 from quorum.testing.simulation import simulate
 from quorum.testing.storages import STORAGE_CHECKS, StorageCheck, StorageFactory
 from quorum.testing.upgrade import check_upgrade
+from quorum.trio.server import simulate_crash
 from quorumkit.simulation.seeds import SimulationFailed
 
 __all__ = [
@@ -47,4 +48,5 @@ __all__ = [
     "check_upgrade",
     "open_cluster",
     "simulate",
+    "simulate_crash",
 ]

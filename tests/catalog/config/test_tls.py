@@ -12,15 +12,15 @@ import trio
 import quorum
 import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
-from catalog.cluster.operator import Peers
 from catalog.cluster.raft_tls import ServersOnly
+from catalog.cluster.unique_name import UniqueName
 from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError, StartError
-from catalog.port.connections import open_connections
+from catalog.operator import Operator, Wan
+from catalog.port.connections import Connections
 from catalog.port.errors import Unreachable
-from catalog.port.frames import MAGIC
-from catalog.wan.requests import Datacenters
+from catalog.port.handshake import MAGIC, Handshake
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.certificates import certificate_names, start_tls
 
@@ -52,6 +52,8 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, c
     await client.register(Service("web"))
     async with connect(client.address, trust=trust_of(issue(USER))) as user:
         assert ["web"] == [one.service.id for one in (await user.lookup("web")).instances]
+        await user.put("large", value := bytes(range(256)) * 2000)
+        assert value == (await user.get("large")).value
 
     assert "neither secret nor authentic" not in caplog.text
 
@@ -110,7 +112,7 @@ async def test_a_client_certificate_cannot_act_as_a_server(
 
     await eventually(is_said)
     await trio.sleep(1.0)  # three times what a healthy server needs to become a voter
-    report = await first.ask(Peers())
+    report = await first.call(Operator.peers)
     assert ["s1"] == [peer.name for peer in report.peers]
 
 
@@ -232,7 +234,7 @@ async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, 
     await agents.start("s3", server=True, bootstrap_expect=1, datacenter="dc3", **false)
 
     async def are_met() -> bool:
-        return len(await here.ask(Datacenters())) == 3
+        return len(await here.call(Wan.datacenters)) == 3
 
     await eventually(are_met)
     await here.at("dc2").put("k", b"v")
@@ -241,25 +243,27 @@ async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, 
 
 
 @pytest.mark.parametrize("names", [("c1",), ("c1", ROLE), ("s9", "server.dc2.catalog")])
-async def test_a_wan_server_needs_its_own_certificate(agents, issue, names):
+async def test_a_wan_server_needs_its_own_certificate(agents, issue, nursery, names):
     """A client cannot act as a server, nor one server as another."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, **WAN, **issue("s1", ROLE))
     trust = trust_of(issue(*names))
-    async with open_connections(cluster="default/*", name="s9.dc1", trust=trust) as connections:
-        with pytest.raises(Unreachable, match=f"the certificate is for {names[0]}.* lacks"):
-            await connections.reach([parse_address(server.address_wan)])
+    connections = Connections(nursery, Handshake("default/*", "s9.dc1", trust=trust))
+    with pytest.raises(Unreachable, match=f"the certificate is for {names[0]}.* lacks"):
+        await connections.reach([parse_address(server.address_wan)])
 
 
 @pytest.mark.parametrize(
     ("caller", "names"),
     [("", ("ann",)), ("", ("user.dc2.catalog",)), ("c1", ("c1", USER)), ("c1", ("c2", CLIENT))],
 )
-async def test_a_caller_needs_its_role_in_this_data_centre(agents, issue, caller, names):
+async def test_a_caller_needs_its_role_in_this_data_centre(agents, issue, nursery, caller, names):
     """A signature of the authority is not enough, and a user is not an agent."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, **issue("s1", ROLE))
-    async with open_connections(cluster="", name=caller, trust=trust_of(issue(*names))) as others:
-        with pytest.raises(Unreachable, match="it lacks the name"):
-            await others.reach([parse_address(server.address)])
+    others = Connections(nursery, Handshake("", caller, trust=trust_of(issue(*names))))
+    with pytest.raises(Unreachable, match="it lacks the name"):
+        await others.reach([parse_address(server.address)])
+    with pytest.raises(Unreachable, match="it lacks the name"):
+        await others.open_stream(parse_address(server.address), "registry")
 
 
 async def test_a_user_does_not_send_requests_to_another_user(agents, issue, unchecked):
@@ -288,5 +292,7 @@ async def test_the_copy_of_a_client_agent_ends_and_the_original_stays(agents, is
     with pytest.raises(StartError, match=first.address):
         async with agents.open("c1", **settings):
             pass
-    await first.node._membership.unique_name.check()
+    await UniqueName(
+        first.node.gossip, first.node.connections, first.node.membership.status
+    ).check()
     assert 1 == len((await first.lookup("web")).instances)

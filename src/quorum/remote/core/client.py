@@ -187,6 +187,9 @@ class ClientCore:
         self._choice.dial_ended(dial, error.errors)
         if not dial.is_move:
             self._choice.note_failure(None, reason_of(error), now)
+        for request in self._queue if self._current is None else ():
+            if request.is_long_poll:  # it was made after the connection had ended
+                request.view.is_connected = request.is_long_poll = False
 
     def received(self, connection: ClientConnection, data: bytes, now: float) -> None:
         """Take bytes from a server. No bytes mean that it has closed the connection."""

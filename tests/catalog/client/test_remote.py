@@ -1,0 +1,90 @@
+"""A client that is no member keeps track of the servers."""
+
+import subprocess
+import sys
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+
+from catalog import NoServers, Service
+from catalog.client.remote import WATCH_SECONDS
+from catalog.operator import AgentStatus, Operator
+from catalog.registry.keys.part import Keys
+from catalog.testing import open_cluster
+from tests.catalog.jobs import Jobs
+
+
+async def test_a_client_outlives_all_servers_that_it_began_with(autojump_clock):
+    """They are replaced one at a time, first the one whose address it was given."""
+    async with open_cluster(Jobs, clients=0) as cluster, cluster.connect("s1") as client:
+        for old, new in (("s1", "s4"), ("s2", "s5"), ("s3", "s6")):
+            await cluster.start(new)
+            await trio.sleep(1.5 * WATCH_SECONDS)
+            await cluster.nodes[old].leave()
+
+        assert 1 == await client.do(Jobs.add)
+        assert {"s4", "s5", "s6"} == {one.name for one in (await client.call(Operator.peers)).peers}
+
+
+async def test_clients_spread_over_their_addresses(autojump_clock):
+    """Their registrations all go to the first, and to the next once that is lost."""
+    names = ("c1", "c2", "c3")
+
+    async def home_of(client):
+        return (await client.call(AgentStatus.inspect)).info.name
+
+    async with open_cluster(Jobs, servers=1, clients=3) as cluster, AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(cluster.connect(*names)) for _ in range(20)]
+        assert {(await client.info())["name"] for client in clients} == {*names}
+        assert {await home_of(client) for client in clients} == {"c1"}
+
+        await cluster.crash("c1")
+        with pytest.raises(NoServers):
+            await home_of(clients[0])
+        assert await home_of(clients[0]) == "c2"
+
+
+@pytest.mark.parametrize("given", [("c1",), ("c1", "c2")])
+async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, monkeypatch, given):
+    """It backs off, whether or not it was given other addresses."""
+    async with (
+        open_cluster(Jobs, servers=1, clients=2) as cluster,
+        cluster.connect(*given) as client,
+    ):
+        await cluster.crash("c1")
+        await trio.sleep(2 * WATCH_SECONDS)
+        connections, asked = client._access._connections, []
+        send = connections.send_to_any
+        monkeypatch.setattr(connections, "send_to_any", lambda *it: asked.append(it) or send(*it))
+        await trio.sleep(4 * WATCH_SECONDS)
+
+    assert 0 < len(asked) <= 16
+
+
+async def test_followers_report_an_outage_despite_a_long_hold(autojump_clock):
+    """Once its client is closed, the watch raises instead of waiting for ever."""
+    async with open_cluster(servers=1, clients=0) as cluster:
+        await cluster.nodes["s1"].register(Service("web"))
+        async with (
+            cluster.connect("s1", hold=3600) as client,
+            client.subscribe("web") as web,
+            trio.open_nursery() as readers,
+        ):
+            watch = client.watch(Keys.get, "key")
+            await anext(watch)
+            await anext(web)
+            readers.start_soon(anext, watch)
+            await cluster.crash("s1")
+            await trio.sleep(10)
+            assert (False, False) == (watch.connected, web.connected)
+            readers.cancel_scope.cancel()
+        with pytest.raises(NoServers, match="closed"):
+            await anext(watch)
+
+
+def test_a_client_does_not_import_the_code_of_a_server():
+    """It would take time and memory in each worker of a web server."""
+    code = "import sys; from catalog import connect; print('quorum.trio.server' in sys.modules)"
+
+    assert "False" == subprocess.check_output([sys.executable, "-c", code], text=True).strip()

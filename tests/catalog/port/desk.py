@@ -1,0 +1,62 @@
+"""Offered methods for the tests of the port."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from catalog.errors import NoLeader, Refused
+from catalog.needs import Caller
+from catalog.port.offers import Offers, offered
+from catalog.port.serving import Serving
+from catalog.registry.calls import Reply
+from catalog.registry.keys.values import KeyValue
+from catalog.registry.services.values import Service
+
+
+class Desk:
+    """Answers what the tests ask."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+        self.entered, self.cancelled, self.released = trio.Event(), trio.Event(), trio.Event()
+
+    @offered(to_anyone=True)
+    async def get(self, _caller: Caller, key: str) -> Reply[KeyValue | None]:
+        self.asked.append(key)
+        self.entered.set()
+        if key == "held":
+            try:
+                await self.released.wait()
+            except trio.Cancelled:
+                self.cancelled.set()
+                raise
+        return found(key)
+
+    @offered(to_anyone=True, repeatable=False)
+    async def echo(self, _caller: Caller, data: bytes, service: Service | None = None) -> bytes:
+        return data + (service.name.encode() if service else b"")
+
+    @offered(to_anyone=True)
+    async def fail(self, _caller: Caller, how: str) -> Service:
+        errors = {
+            "outage": NoLeader("nobody leads"),
+            "refusal": Refused("not today", "closed"),
+            "fault": RuntimeError("a fault of ours"),
+        }
+        if how in errors:
+            raise errors[how]
+        return "of the wrong type"  # type: ignore[return-value]
+
+
+def found(key: str) -> Reply[KeyValue | None]:
+    """Return the reply to a call for a key."""
+    return Reply(None if key == "none" else KeyValue(key, b"value"), 2)
+
+
+async def serve(serving: Serving, desk: Desk, stream: trio.abc.Stream) -> None:
+    """Serve one connection."""
+    offers, no_guard = Offers(), Any
+    offers.add(desk)
+    await serving.serve(lambda call: offers.answer(call, no_guard), offers, stream)  # type: ignore[arg-type]

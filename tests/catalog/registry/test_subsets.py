@@ -1,0 +1,62 @@
+"""Each part of the standard registry works with only the parts that it needs."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from attrs import Factory, define
+
+from catalog import BaseRegistry, Service
+from catalog.registry.coordinates import Coordinates
+from catalog.registry.keys.part import Keys
+from catalog.registry.services.part import Services
+from catalog.registry.sessions.part import Sessions
+from catalog.testing import open_cluster
+
+
+@define
+class OnlyServices(BaseRegistry):
+    services: Services = Factory(Services)
+
+
+@define
+class WithCoordinates(OnlyServices):
+    coordinates: Coordinates = Factory(Coordinates)
+
+
+@define
+class WithKeys(OnlyServices):
+    sessions: Sessions = Factory(Sessions)
+    keys: Keys = Factory(Keys)
+
+
+async def test_services_alone_list_the_members(autojump_clock):
+    """The leader registers the nodes that gossip knows."""
+    async with open_cluster(OnlyServices, servers=1) as cluster:
+        await trio.sleep(5)
+        nodes = await (await cluster.leader()).nodes()
+
+    assert ["c1", "s1"] == [one.node.name for one in nodes]
+
+
+async def test_coordinates_need_only_services(autojump_clock):
+    """Each node sends its own."""
+    async with open_cluster(WithCoordinates, servers=1) as cluster:
+        await trio.sleep(60)
+        assert 2 == len((await (await cluster.leader()).read(Coordinates.find)).value)
+
+
+async def test_keys_need_only_sessions(autojump_clock):
+    """Sessions in turn need the nodes."""
+    async with open_cluster(WithKeys, servers=1) as cluster:
+        await cluster.nodes["c1"].put("key", b"value")
+        assert b"value" == (await cluster.nodes["c1"].get("key")).value
+
+
+@pytest.mark.parametrize("replication", ["raft", "gossip"])
+async def test_registrations_need_only_services(replication, autojump_clock):
+    """Another node finds the instance."""
+    async with open_cluster(OnlyServices, servers=1) as cluster:
+        await cluster.nodes["c1"].register(Service("web", replication=replication))
+        await trio.sleep(5)
+        assert 1 == len((await (await cluster.leader()).lookup("web")).instances)

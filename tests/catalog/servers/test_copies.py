@@ -1,0 +1,113 @@
+"""Equal blocking queries share their work, and readers leave room for Raft and gossip."""
+
+from __future__ import annotations
+
+from itertools import groupby
+
+import pytest
+import trio
+
+from catalog import NoLeader, ReadOptions
+from catalog.servers import copies
+from catalog.servers.servers import REPEAT_SECONDS
+from catalog.testing import open_cluster
+from tests.catalog.jobs import RUNS, Job, Jobs
+
+
+def one_server(clients=0):
+    return open_cluster(Jobs, servers=1, clients=clients)
+
+
+async def test_readers_share_a_read_and_take_turns(autojump_clock):
+    """The work between two rounds of the loop stays small."""
+    replies = []
+
+    async def wait():
+        replies.append(await node.query(ReadOptions(after=index), Jobs.names))
+        RUNS.append("reply")
+
+    async with one_server() as cluster, trio.open_nursery() as nursery:
+        node = await cluster.leader()
+        index = await node.do(Jobs.put, Job("old"))
+        for _ in range(500):
+            nursery.start_soon(wait)
+        await trio.sleep(1)
+        assert 500 == node.statistics().waiting
+        RUNS.clear()
+        await node.do(Jobs.put, Job("new"))
+        while len(replies) < 500:
+            RUNS.append("round")
+            await trio.lowlevel.checkpoint()
+
+    assert {("new", "old")} == {reply.value for reply in replies}
+    assert 1 == RUNS.count("run")
+    pauses = [len(list(steps)) for idle, steps in groupby(RUNS, "round".__eq__) if not idle]
+    assert max(pauses) <= 256
+
+
+async def test_a_reader_confirms_the_leader_before_it_joins_others(autojump_clock):
+    """A server that is cut off refuses it, although equal queries are waiting there."""
+
+    async def refused():
+        with pytest.raises(NoLeader), trio.fail_after(30):
+            await node.query(options, Jobs.names)
+
+    async with open_cluster(Jobs, clients=0) as cluster:
+        node = await cluster.leader()
+        options = ReadOptions(after=await node.do(Jobs.put, Job("old")))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(refused)
+            await trio.sleep(1)
+            cluster.partition(node.name)
+            await refused()
+        cluster.heal()
+
+
+async def test_each_reader_has_its_own_timeout(autojump_clock):
+    """The shared copy ends some time after its last reader."""
+    ended = []
+
+    async def wait(seconds):
+        began = trio.current_time()
+        await node.query(ReadOptions(after=index, wait=seconds), Jobs.names)
+        ended.append(round(trio.current_time() - began))
+
+    async with one_server() as cluster:
+        node = await cluster.leader()
+        index = await node.do(Jobs.put, Job("old"))
+        async with trio.open_nursery() as waits:
+            for seconds in (9, 3, 6):
+                waits.start_soon(wait, seconds)
+        await trio.sleep(REPEAT_SECONDS + 1)
+        assert not node.node.servers.copies._copies
+
+    assert [3, 6, 9] == ended
+
+
+async def test_unused_copies_are_limited(autojump_clock, monkeypatch):
+    """The one that was used least recently ends."""
+    monkeypatch.setattr(copies, "UNUSED_MAX", 2)
+    cached = ReadOptions(max_age=60)
+    async with one_server() as cluster:
+        node = await cluster.leader()
+        replies = [await node.with_token(one).query(cached, Jobs.names) for one in "abacab"]
+
+    assert [False, False, True, False, True, False] == [reply.cached for reply in replies]
+
+
+async def test_a_long_line_of_readers_is_not_reported_as_an_outage(autojump_clock):
+    """Readers for which the leader is confirmed get their result, however late their turn is."""
+    replies = []
+
+    async def read(node):
+        replies.append(await node.read(Jobs.names))
+        if len(replies) == 1:
+            autojump_clock.jump(node.node.config.hold + 1)
+
+    async with one_server() as cluster:
+        node = await cluster.leader()
+        async with trio.open_nursery() as nursery:
+            for _ in range(200):
+                nursery.start_soon(read, node)
+
+    assert 200 == len(replies)
