@@ -213,7 +213,7 @@ class Registrar:
     ) -> int:
         """Start or end the maintenance of a service, or of the whole node."""
         self._writer.note(service_id, caller.token)
-        self.local.maintain(service_id, clip(reason) if enable else None)
+        self.local.maintain(service_id, clip(_valid(reason)) if enable else None)
         return await self._publish(service_id)
 
     @offered()
@@ -270,7 +270,7 @@ class Registrar:
         if not isinstance(self.local.run(check_id).check, TtlCheck):
             raise NotRegistered(f"check {check_id!r} is not a TTL check")
         self._writer.note(self.local.owner(check_id), caller.token)
-        self.take_result(check_id, status, output)
+        self.take_result(check_id, status, _valid(output))
 
     @offered()
     @needs(_needs_to_change)
@@ -288,7 +288,7 @@ class Registrar:
         if known.vacated and known.claims:  # it runs, so it shares its port, as behind a proxy
             self._owners.vacate(service_id, None)
         for check_id in checks:
-            self.take_result(check_id, status, output)
+            self.take_result(check_id, status, _valid(output))
 
     def take_result(self, check_id: str, status: Status, output: str) -> None:
         """Take the result of a check. Only a new status is written to the catalog at once."""
@@ -449,3 +449,9 @@ class Registrar:
         if self.local.redefined:
             self._checks_wakeup.set()
             self._checks_wakeup = trio.Event()
+
+
+def _valid(text: str) -> str:
+    """Return a text; raise `ValueError` for half a surrogate pair, which no write could encode."""
+    text.encode()
+    return text
