@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 import quorum
-from catalog.errors import CatalogError, PermissionDenied
+from catalog.errors import CatalogError, PermissionDenied, ProtocolError
 from catalog.log import log_event
 from catalog.node.local.difference import difference, stored_of
 from catalog.node.local.group_commit import GroupCommit
@@ -24,8 +24,8 @@ from catalog.node.local.sync_interval import SyncInterval
 from catalog.node.local.writer import NodeWriter
 from quorumkit.outage import Outage
 
-REFUSALS: Final = (PermissionDenied, quorum.CommandFailed, ValueError)
-"""The errors by which the catalog refuses one registration. A `ValueError` means too large."""
+REFUSALS: Final = (PermissionDenied, quorum.CommandFailed, ProtocolError, ValueError)
+"""The errors by which one registration is refused. The last two mean that it is too large."""
 
 
 class AntiEntropy:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from functools import partial
 
 import pytest
 import trio
 
 import catalog
 from catalog import Service, Status, TtlCheck
-from catalog.features.local import anti_entropy, owners
 from catalog.client.registered import HOLD_PAUSE_SECONDS
-from catalog.features.local.requests import Deregister, Drain, Hold, Maintain, Register
+from catalog.node.local import owners
+from catalog.node.local.registrar import RESUME_SECONDS, Registrar
 from quorumkit.simulation.scheduling import without_threads
 
 OLD, NEW = Service("web", port=1), Service("web", port=2)
@@ -41,8 +42,8 @@ async def own_until_killed(address: str, service: Service, owner: str, *, task_s
     """Register a service; the end of this task closes the connection without a deregistration."""
     with trio.CancelScope() as scope:
         async with catalog.connect(address) as client, trio.open_nursery() as nursery:
-            nursery.start_soon(client.ask, Hold(service.id, owner))
-            await client.ask(Register(service, owner=owner))
+            nursery.start_soon(client.call, Registrar.hold, service.id, owner)
+            await client.call(Registrar.register, service, owner=owner)
             await client.info()
             task_status.started(scope)
 
@@ -76,10 +77,10 @@ async def test_a_killed_owner_gives_way_and_keeps_nothing(agent, eventually, nur
 async def test_an_owner_that_returns_replaces_a_later_one_that_was_killed(agent, autojump_clock):
     """Both have lost their connections, and only the older one still runs."""
     await trio.sleep(owners.RETURN_SECONDS)
-    await agent.ask(Register(NEW, owner="2"))
+    await agent.call(Registrar.register, NEW, owner="2")
     with trio.move_on_after(1):
-        await agent.ask(Hold("web", "2"))
-    await agent.ask(Register(OLD, owner="1"))
+        await agent.call(Registrar.hold, "web", "2")
+    await agent.call(Registrar.register, OLD, owner="1")
     assert [OLD.port] == await ports(agent)
 
 
@@ -89,14 +90,14 @@ async def test_after_a_restart_the_latest_owner_has_some_time_to_return(
 ):
     """If it was killed while the agent was down, the service gets the definition of the other."""
     config = catalog.AgentConfig("a", bind="127.0.0.1:0", serverless=True, data_dir=tmp_path)
-    requests = {"1": Register(OLD, owner="1"), "2": Register(NEW, owner="2")}
+    services = {"1": OLD, "2": NEW}
     with without_threads():
         async with catalog.open_catalog(config) as agent:
-            for request in requests.values():
-                await agent.ask(request)
+            for owner, service in services.items():
+                await agent.call(Registrar.register, service, owner=owner)
         async with catalog.open_catalog(config) as agent:
             for owner in returning:
-                await agent.ask(requests[owner])
+                await agent.call(Registrar.register, services[owner], owner=owner)
                 assert [NEW.port] == await ports(agent)
             await trio.sleep(owners.RETURN_SECONDS + 1)
             assert [left.port] == await ports(agent)
@@ -110,15 +111,15 @@ async def test_an_owner_that_ends_just_after_a_restart_leaves_the_service_to_the
     config = catalog.AgentConfig("a", bind="127.0.0.1:0", serverless=True, data_dir=tmp_path)
     with without_threads():
         async with catalog.open_catalog(config) as agent:
-            await agent.ask(Register(OLD, owner="1"))
-            await agent.ask(Register(NEW, owner="2"))
+            await agent.call(Registrar.register, OLD, owner="1")
+            await agent.call(Registrar.register, NEW, owner="2")
         async with catalog.open_catalog(config) as agent:
             async with trio.open_nursery() as ending:
-                ending.start_soon(agent.ask, Deregister("web", owner="2"))
+                ending.start_soon(partial(agent.call, Registrar.deregister, "web", owner="2"))
                 await trio.sleep(HOLD_PAUSE_SECONDS[1])
                 assert [NEW.port] == await ports(agent)
                 for owner in returning:
-                    await agent.ask(Register(OLD, owner=owner))
+                    await agent.call(Registrar.register, OLD, owner=owner)
             assert left == await ports(agent)
 
 
@@ -131,9 +132,9 @@ async def test_a_registration_without_an_owner_outlasts_the_owners(agent):
 
 async def test_an_owner_that_registers_again_does_not_end_the_draining(agent):
     """It does so by itself after a lost connection."""
-    await agent.ask(Register(OLD, owner="1"))
+    await agent.call(Registrar.register, OLD, owner="1")
     await agent.drain("web")
-    await agent.ask(Register(OLD, owner="1"))
+    await agent.call(Registrar.register, OLD, owner="1")
     assert [] == await ports(agent)
 
 
@@ -165,8 +166,8 @@ async def test_a_service_is_critical_when_its_last_owner_has_died(agent, eventua
 )
 async def test_a_service_is_critical_when_another_takes_its_address(agent, other, owner, left):
     """A process or a configuration file may give one port several names."""
-    await agent.ask(Register(OLD, owner="1-here"))
-    await agent.ask(Register(other, owner=owner))
+    await agent.call(Registrar.register, OLD, owner="1-here")
+    await agent.call(Registrar.register, other, owner=owner)
     await trio.sleep(0.01)
     assert left == await ports(agent)
 
@@ -175,7 +176,7 @@ async def test_a_service_that_returns_to_its_address_displaces_the_one_that_had_
     """The agent still has its old definition, with the same port."""
     shop = Service("shop", port=1)
     for service, owner in [(shop, "1-first"), (OLD, "2-second"), (shop, "3-third")]:
-        await agent.ask(Register(service, owner=owner))
+        await agent.call(Registrar.register, service, owner=owner)
     await trio.sleep(0.01)
     assert [] == await ports(agent)
     assert (await agent.lookup("shop")).instances
@@ -187,8 +188,8 @@ async def test_a_displaced_service_returns_with_a_heartbeat_while_it_has_an_owne
 ):
     """Two running applications share a port if a proxy stands before them."""
     web = Service("web", port=1, checks=[TtlCheck(60, status=Status.PASSING)])
-    await agent.ask(Register(web, owner=owner))
-    await agent.ask(Register(Service("shop", port=1), owner="2-there"))
+    await agent.call(Registrar.register, web, owner=owner)
+    await agent.call(Registrar.register, Service("shop", port=1), owner="2-there")
     await agent.heartbeat("web")
     await trio.sleep(1)
     assert left == await ports(agent)
@@ -197,38 +198,39 @@ async def test_a_displaced_service_returns_with_a_heartbeat_while_it_has_an_owne
 
 async def test_a_token_displaces_no_service_of_another_token(agent):
     """It may have no permission for that service."""
-    await agent.ask(Register(OLD, owner="1-here", acl_token="web"))
-    await agent.ask(Register(Service("shop", port=1), owner="2-there", acl_token="shop"))
+    await agent.with_token("web").call(Registrar.register, OLD, owner="1-here")
+    await agent.with_token("shop").call(
+        Registrar.register, Service("shop", port=1), owner="2-there"
+    )
     await trio.sleep(0.01)
     assert [OLD.port] == await ports(agent)
 
 
-@pytest.mark.parametrize("order", [Drain, Maintain])
+@pytest.mark.parametrize("order", [Registrar.drain, Registrar.maintain])
 async def test_only_the_operator_ends_draining_and_maintenance(tmp_path, autojump_clock, order):
     """They outlast new workers, a time without workers, and a restart of the agent meanwhile."""
     config = catalog.AgentConfig("a", bind="127.0.0.1:0", serverless=True, data_dir=tmp_path)
     with without_threads():
         async with catalog.open_catalog(config) as agent, agent.registered(OLD):
-            await agent.ask(order("web"))
+            await agent.call(order, "web")
             async with agent.registered(NEW):
                 assert [] == await ports(agent)
             assert [] == await ports(agent)
         async with catalog.open_catalog(config) as agent:
-            await trio.sleep(2 * anti_entropy.RESUME_SECONDS)
+            await trio.sleep(2 * RESUME_SECONDS)
             async with agent.registered(OLD):
                 async with agent.registered(NEW):
                     assert [] == await ports(agent)
-                    await agent.ask(
-                        Drain("web", False) if order is Drain else Maintain("web", False)
-                    )
+                    switch = "terminating" if order is Registrar.drain else "enable"
+                    await agent.call(order, "web", **{switch: False})
                 assert [OLD.port] == await ports(agent)
 
 
-@pytest.mark.parametrize("order", [Drain, Maintain])
+@pytest.mark.parametrize("order", [Registrar.drain, Registrar.maintain])
 async def test_a_deregistration_by_the_operator_forgets_draining_and_maintenance(agent, order):
     """A registration alone does not."""
     await agent.register(OLD)
-    await agent.ask(order("web"))
+    await agent.call(order, "web")
     await agent.register(NEW)
     assert [] == await ports(agent)
     await agent.deregister("web")
@@ -236,11 +238,11 @@ async def test_a_deregistration_by_the_operator_forgets_draining_and_maintenance
     assert [NEW.port] == await ports(agent)
 
 
-@pytest.mark.parametrize("order", [Drain, Maintain])
+@pytest.mark.parametrize("order", [Registrar.drain, Registrar.maintain])
 async def test_an_owner_that_outlives_a_deregistration_stays_out_of_use(agent, order):
     """The operator drains and deregisters it, and it registers again before it is stopped."""
-    await agent.ask(Register(OLD, owner="1"))
-    await agent.ask(order("web"))
+    await agent.call(Registrar.register, OLD, owner="1")
+    await agent.call(order, "web")
     await agent.deregister("web")
-    await agent.ask(Register(OLD, owner="2"))
+    await agent.call(Registrar.register, OLD, owner="2")
     assert [] == await ports(agent)

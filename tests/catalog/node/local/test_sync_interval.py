@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -20,10 +21,10 @@ def test_the_interval_grows_with_each_doubling_of_the_cluster(agents, expected):
 
 def test_comparisons_come_within_their_bounds():
     """The delay is at least one interval, plus a random part that grows with the cluster."""
-    pace = SyncInterval(60.0, Random(1))
-    few = [pace.next_full(100) for _ in range(1000)]
-    many = [pace.next_full(1024) for _ in range(1000)]
-    soon = [pace.after_server(1024) for _ in range(1000)]
+    small, pace = (SyncInterval(60.0, Random(1), partial(int, agents)) for agents in (100, 1024))
+    few = [small.next_full() for _ in range(1000)]
+    many = [pace.next_full() for _ in range(1000)]
+    soon = [pace.after_server() for _ in range(1000)]
 
     assert 60 <= min(few) < 63
     assert 117 < max(few) <= 120
@@ -35,10 +36,10 @@ def test_comparisons_come_within_their_bounds():
 
 def test_attempts_grow_rarer_until_one_succeeds():
     """The backoff limits the load on a cluster without a leader."""
-    pace = SyncInterval(60.0, Random(1))
-    gaps = [pace.next_attempt(1) for _ in range(20)]
+    pace = SyncInterval(60.0, Random(1), lambda: 1)
+    gaps = [pace.next_attempt() for _ in range(20)]
     assert gaps[0] <= 0.5
     assert 7.5 <= gaps[-1] <= 15
 
-    pace.next_full(1)
-    assert pace.next_attempt(1) <= 0.5
+    pace.next_full()
+    assert pace.next_attempt() <= 0.5

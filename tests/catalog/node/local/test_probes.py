@@ -12,12 +12,11 @@ import trio
 import trustme
 
 from catalog import Node, Status
-from catalog.errors import NoLeader
-from catalog.node.local.anti_entropy import AntiEntropy
 from catalog.node.local.checks import CheckRunner, alias_result
 from catalog.node.local.probes import PROBES
 from catalog.registry.services.checks import AliasCheck, GrpcCheck, HttpCheck, ScriptCheck, UdpCheck
 from catalog.registry.services.values import CheckState, Instance, NodeView, Service
+from tests.catalog.node.local.unreliable import Catalog, registrar_for
 
 SERVING = b"\0\0\0\0\2\x08\x01"
 """gRPC's health message: not compressed, two bytes, state 1."""
@@ -25,13 +24,8 @@ SERVING = b"\0\0\0\0\2\x08\x01"
 
 @pytest.fixture
 async def checker():
-    """A checker that may run scripts, and whose anti_entropy never reaches a catalog."""
-
-    async def ask(request):
-        raise NoLeader("none here")
-
-    anti_entropy = AntiEntropy(Node("n", "127.0.0.1"), ask, interval=60, random=Random(1))
-    checker = CheckRunner(anti_entropy, random=Random(1), scripts=True)
+    """A checker that may run scripts."""
+    checker = CheckRunner(registrar_for(Catalog()), random=Random(1), scripts=True)
     async with checker._clients.closing():
         yield checker
 
@@ -84,7 +78,7 @@ async def test_a_script_that_takes_too_long_is_killed(checker):
     assert (Status.CRITICAL, "no answer within 0.3 s") == (found, output)
     assert "cannot run" in (await checker.probe(ScriptCheck(("/does/not/exist",))))[1]
 
-    careful = CheckRunner(checker._anti_entropy, random=Random(1))
+    careful = CheckRunner(checker._registrar, random=Random(1))
     found, output = await careful.probe(ScriptCheck(program("print('fine')")))
     assert (Status.CRITICAL, True) == (found, "enable_script_checks" in output)
 

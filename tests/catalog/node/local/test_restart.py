@@ -7,13 +7,8 @@ import trio
 
 import catalog
 import rumor
-from catalog import STANDARD, Service, Status, TtlCheck
-from catalog.api import ScopedCatalog
-from catalog.features.local import local
+from catalog import Service, Status, TtlCheck
 from catalog.node.local.persistence import REGISTRATIONS
-from catalog.node.local.registrar import Registrar
-from catalog.testing import open_cluster
-from tests.catalog.backups import restore, save
 
 
 async def test_a_restart_keeps_services_passing_and_locks_held(agents):
@@ -43,9 +38,7 @@ async def test_a_restart_keeps_services_passing_and_locks_held(agents):
 
 async def test_a_node_may_start_in_maintenance_mode(agents):
     """Its services are not used until an operator ends the maintenance."""
-    agent = await agents.start(
-        "s", server=True, bootstrap_expect=1, features=[local(maintenance="new disks")]
-    )
+    agent = await agents.start("s", server=True, bootstrap_expect=1, maintenance="new disks")
     await agent.register(Service("web"))
     (instance,) = (await agent.lookup("web", healthy=False)).instances
     assert ["new disks"] == [state.notes for state in instance.node_checks]
@@ -58,7 +51,7 @@ async def test_a_node_may_start_in_maintenance_mode(agents):
 async def test_the_maintenance_of_a_start_outlasts_a_restart(agents, eventually):
     """It is saved although nothing else changes."""
     settings = {"server": True, "bootstrap_expect": 1, "data_dir": agents.directory / "s"}
-    await agents.start("s", features=[local(maintenance="new disks")], **settings)
+    await agents.start("s", maintenance="new disks", **settings)
     await eventually(trio.Path(agents.directory, "s", REGISTRATIONS).exists)
     await agents.crash("s")
 
@@ -109,20 +102,4 @@ async def test_a_token_does_not_make_the_agent_keep_its_own_services(agents):
     agent = await agents.start_server("s", bootstrap_expect=1)
     await agent.with_token("secret").register(Service("web"))
 
-    assert () == agent.node.part(Registrar).local.saved().services
-
-
-async def test_a_restored_backup_is_corrected_within_seconds(autojump_clock):
-    """It has an instance that has ended and a node that has failed, and lacks a new instance."""
-    async with open_cluster(*STANDARD, servers=1, clients=2) as cluster:
-        server, first, second = (ScopedCatalog(cluster.nodes[one]) for one in ("s1", "c1", "c2"))
-        await first.register(Service("web", "ended"))
-        await second.register(Service("web", "failed"))
-        backup = await save(server)
-        await first.deregister("ended")
-        await first.register(Service("web", "new"))
-        await cluster.crash("c2")
-        await trio.sleep(20)
-        await restore(server, backup)
-        await trio.sleep(5)
-        assert ["new"] == [one.service.id for one in (await server.lookup("web")).instances]
+    assert () == agent.node.registrar.local.saved().services

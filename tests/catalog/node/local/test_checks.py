@@ -10,11 +10,11 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import HttpCheck, Node, Service, Status, TcpCheck
+from catalog import HttpCheck, Service, Status, TcpCheck
 from catalog.errors import NoLeader
-from catalog.node.local.anti_entropy import AntiEntropy
+from catalog.needs import UNRESTRICTED as ANYONE
 from catalog.node.local.checks import CheckRunner
-from catalog.features.local.requests import Deregister, Register, RegisterLocalCheck
+from tests.catalog.node.local.unreliable import Catalog, registrar_for
 
 ANSWERS = {
     "/fine": b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
@@ -29,13 +29,10 @@ ANSWERS = {
 
 @pytest.fixture
 async def checker():
-    """A checker whose anti_entropy never reaches a catalog."""
-
-    async def ask(request):
-        raise NoLeader("none here")
-
-    anti_entropy = AntiEntropy(Node("n", "127.0.0.1"), ask, interval=60, random=Random(1))
-    return CheckRunner(anti_entropy, random=Random(1))
+    """A checker whose registrar never reaches a catalog."""
+    catalog = Catalog()
+    catalog.down, catalog.seconds = True, 0.0
+    return CheckRunner(registrar_for(catalog), random=Random(1))
 
 
 @pytest.fixture
@@ -108,13 +105,13 @@ async def test_checks_run_while_their_service_is_registered(
     checker, server, nursery, eventually, unused_address
 ):
     """Results reach the record; a new definition replaces the old; removal ends them."""
-    local = checker._anti_entropy.local
+    local = checker._registrar.local
     nursery.start_soon(checker.run)
 
     async def register(address: str) -> None:
         check = TcpCheck(address, interval=0.02, id="c")
         with pytest.raises(NoLeader):
-            await checker._anti_entropy.register(Register(Service("web", checks=[check])))
+            await checker._registrar.register(ANYONE, Service("web", checks=[check]))
 
     async def passes() -> bool:
         return local.states["c"].status is Status.PASSING
@@ -127,7 +124,7 @@ async def test_checks_run_while_their_service_is_registered(
     await register(unused_address)
     await eventually(fails)
     with pytest.raises(NoLeader):
-        await checker._anti_entropy.deregister(Deregister("web"))
+        await checker._registrar.deregister(ANYONE, "web")
     assert {} == local.states
     nursery.cancel_scope.cancel()
 
@@ -162,11 +159,11 @@ async def test_checks_do_not_wait_for_services_that_hang(checker, server, nurser
     checks.append(HttpCheck(f"http://{server}/fine", interval=0.01, id="well"))
     for check in checks:
         with pytest.raises(NoLeader):
-            await checker._anti_entropy.register_check(RegisterLocalCheck(check))
+            await checker._registrar.register_check(ANYONE, check)
     nursery.start_soon(checker.run)
 
     async def passes() -> bool:
-        return checker._anti_entropy.local.states["well"].status is Status.PASSING
+        return checker._registrar.local.states["well"].status is Status.PASSING
 
     await eventually(passes)
     nursery.cancel_scope.cancel()
@@ -179,8 +176,8 @@ async def test_registering_again_does_not_postpone_a_probe(checker, server, nurs
 
     async def passes() -> bool:
         with pytest.raises(NoLeader):
-            await checker._anti_entropy.register(Register(service))
-        return checker._anti_entropy.local.states["c"].status is Status.PASSING
+            await checker._registrar.register(ANYONE, service)
+        return checker._registrar.local.states["c"].status is Status.PASSING
 
     await eventually(passes)
     nursery.cancel_scope.cancel()

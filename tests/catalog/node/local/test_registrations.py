@@ -2,34 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from catalog.errors import NotRegistered, Refused
 from catalog.members import Role
-from catalog.errors import NotRegistered
 from catalog.node.local.registrations import LocalState
 from catalog.registry.services.checks import Status, TtlCheck
-from catalog.features.services.commands import (
-    DeregisterService,
-    RegisterNode,
-    RegisterService,
-    SetCheck,
-    SetNodeHealth,
-)
-from catalog.node.reconcile import ALIVE
-from catalog.registry.services.values import Node, Service
-from catalog.store.command import Applied
-from catalog.registry.transactions import Batch, batches
-from catalog.store.write import encode
-from quorum.core.messages import Entries
-from tests.catalog.features.local.comparison import difference
-from tests.catalog.stores import Registry
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import ALIVE, Node, Service
+from tests.catalog.node.local.unreliable import Catalog
 
-Write = Callable[..., list[Applied]]
 NODE = Node("n1", "10.0.0.1")
 WEB = Service("web", checks=[TtlCheck(10, id="c")])
 
@@ -44,73 +31,66 @@ def local() -> LocalState:
 
 
 @pytest.fixture
-def synced(local: LocalState, registry: Registry, write: Write) -> Registry:
-    """A registry that has all that the agent has."""
-    write(registry, *difference(local, None))
-    return registry
+def synced(local: LocalState) -> Catalog:
+    """A catalog that has all that the agent has."""
+    catalog = Catalog()
+    catalog.repair(local)
+    return catalog
 
 
-def test_an_unknown_node_is_entered_with_all_it_has(local: LocalState) -> None:
+def test_an_unknown_node_is_entered_with_all_it_has(synced: Catalog) -> None:
     """A new node comes with its health (or it would count as external), services and checks."""
-    assert (
-        RegisterNode(NODE),
-        SetNodeHealth("n1", ALIVE.status, ALIVE.output),
-        RegisterService("n1", WEB),
-        SetCheck("n1", "c", Status.PASSING, "fine"),
-    ) == difference(local, None)
+    (web,) = synced.instances()
+
+    assert (NODE, ALIVE, WEB) == (web.node, web.node_health, web.service)
+    assert [(Status.PASSING, "fine")] == [(one.status, one.output) for one in web.checks]
 
 
-def test_nothing_is_written_without_a_difference(local: LocalState, synced: Registry) -> None:
+def test_nothing_is_written_without_a_difference(local: LocalState, synced: Catalog) -> None:
     """An agent in step with the catalog writes nothing."""
-    assert difference(local, synced.node("n1")) == ()
+    assert [] == synced.difference(local)
 
 
-def test_the_agent_wins_over_the_catalog(local: LocalState, synced: Registry, write: Write) -> None:
+def test_the_agent_wins_over_the_catalog(local: LocalState, synced: Catalog) -> None:
     """Extra catalog entries are removed, and differing ones are rewritten."""
-    write(
-        synced,
-        RegisterService("n1", Service("web", port=1, checks=WEB.checks)),
-        RegisterService("n1", Service("ghost")),
-        SetCheck("n1", "c", Status.CRITICAL),
-    )
+    synced.store.do(Services.register_service, "n1", Service("web", port=1, checks=WEB.checks))
+    synced.store.do(Services.register_service, "n1", Service("ghost"))
+    synced.store.do(Services.set_check, "n1", "c", Status.CRITICAL)
+    assert ["ghost", "web"] == synced.difference(local)
+    synced.repair(local)
 
-    assert (
-        DeregisterService("n1", "ghost"),
-        RegisterService("n1", WEB),
-        SetCheck("n1", "c", Status.PASSING, "fine"),
-    ) == difference(local, synced.node("n1"))
+    (web,) = synced.node("n1").instances
+    assert (WEB, Status.PASSING) == (web.service, web.status)
 
 
-def test_only_the_leader_describes_the_node(
-    local: LocalState, synced: Registry, write: Write
-) -> None:
+def test_only_the_leader_describes_the_node(local: LocalState, synced: Catalog) -> None:
     """The leader writes it from gossip, and the agent does not overwrite it."""
-    write(synced, RegisterNode(Node("n1", "10.0.0.9")), SetNodeHealth("n1", Status.CRITICAL))
+    synced.store.do(Services.register_node, Node("n1", "10.0.0.9"))
+    synced.store.do(Services.set_node_health, "n1", Status.CRITICAL)
 
-    assert difference(local, synced.node("n1")) == ()
+    assert [] == synced.difference(local)
 
 
-def test_output_alone_may_wait(local: LocalState, synced: Registry) -> None:
+def test_output_alone_may_wait(local: LocalState, synced: Catalog) -> None:
     """A new output is written only in a full comparison, and a new status at once."""
     local.report("c", Status.PASSING, "busy", now=1.0)
-    view = synced.node("n1")
-    assert difference(local, view, outputs=False) == ()
-    assert (SetCheck("n1", "c", Status.PASSING, "busy"),) == difference(local, view)
+    assert [] == synced.difference(local, outputs=False)
+    assert ["web"] == synced.difference(local)
 
     local.report("c", Status.WARNING, "busy", now=2.0)
-    assert len(difference(local, view, outputs=False)) == 1
+    assert ["web"] == synced.difference(local, outputs=False)
 
 
-def test_services_may_swap_their_checks(local: LocalState, synced: Registry, write: Write) -> None:
+def test_services_may_swap_their_checks(local: LocalState, synced: Catalog) -> None:
     """Two services that exchange check ids do not stand in each other's way."""
     local.register(Service("db", checks=[TtlCheck(10, id="d")]), now=0.0)
-    write(synced, *difference(local, synced.node("n1")))
+    synced.repair(local)
     local.deregister("db")
     local.register(Service("web", checks=[TtlCheck(10, id="d")]), now=0.0)
     local.register(Service("db", checks=[TtlCheck(10, id="c")]), now=0.0)
+    synced.repair(local)
 
-    assert all(one.ok for one in write(synced, *difference(local, synced.node("n1"))))
-    assert difference(local, synced.node("n1")) == ()
+    assert [] == synced.difference(local)
 
 
 def test_a_service_is_registered_and_deregistered(local: LocalState) -> None:
@@ -187,7 +167,7 @@ def test_one_pass_makes_the_catalog_agree(
     ours: list[Service], theirs: list[Service], results: dict[str, Status]
 ) -> None:
     """Whatever the catalog had, after one pass it has what the agent has; no command fails."""
-    registry, local = Registry(), LocalState(NODE)
+    catalog, local = Catalog(), LocalState(NODE)
     for service in ours:
         try:
             local.register(service, now=0.0)
@@ -196,20 +176,14 @@ def test_one_pass_makes_the_catalog_agree(
     for check_id in results.keys() & local.states.keys():
         local.report(check_id, results[check_id], "said", now=1.0)
 
-    def apply(*commands: Batch | RegisterNode | RegisterService) -> bool:
-        payloads = tuple(map(encode, commands))
-        count = len(payloads)
-        run = Entries(registry.applied + 1, (1,) * count, (0,) * count, bytes(count), payloads)
-        return all(one.ok for one in registry.apply(run))
+    catalog.store.do(Services.register_node, NODE)
+    for service in theirs:
+        with suppress(Refused):  # another service has one of its checks
+            catalog.store.do(Services.register_service, "n1", service)
+    catalog.repair(local)
 
-    apply(RegisterNode(NODE), *(RegisterService("n1", service) for service in theirs))
-    operations = difference(local, registry.node("n1"))
-    assert not operations or apply(Batch(operations))
-    assert len(batches(operations)) <= 1
-
-    view = registry.node("n1")
-    assert view is not None
-    assert difference(local, view) == ()
+    view = catalog.node("n1")
+    assert [] == catalog.difference(local)
     assert local.services == {one.service.id: one.service for one in view.instances}
     assert local.states == {state.id: state for one in view.instances for state in one.checks}
 
