@@ -33,6 +33,8 @@ class Agents:
     nursery: trio.Nursery
     directory: Path
     registry_type: type[BaseRegistry] = Registry
+    opener: Callable[..., AbstractAsyncContextManager[Agent]] | None = None
+    """Replaces `open_catalog`."""
     scopes: dict[str, trio.CancelScope] = field(factory=dict)
     ended: dict[str, trio.Event] = field(factory=dict)
 
@@ -42,7 +44,7 @@ class Agents:
         """Open an agent in the test itself, perhaps with a registry of its own."""
         settings = {"bind": "127.0.0.1:0", "gossip": rumor.Config.local(), **settings}
         config, registry = AgentConfig(name, **settings), registry or self.registry_type()
-        return catalog.open_catalog(config, registry, on_leader=on_leader)
+        return (self.opener or catalog.open_catalog)(config, registry, on_leader=on_leader)
 
     async def start(self, name: str, **settings: Any) -> Agent:
         """Start an agent on a free port, with fast gossip."""

@@ -141,8 +141,8 @@ async def test_each_entry_has_a_fresh_context(autojump_clock):
 async def test_what_is_too_large_reaches_the_subscriber_and_the_caller():
     """Other subscriptions go on, and the caller learns that its command was applied."""
     async with alone() as node, connect(node.address, Jobs) as client:
-        for _ in range(18):
-            await client.do(Jobs.add, bytes(1_000_000))
+        for number in range(18):
+            await client.do(Jobs.add, bytes([number]) * 1_000_000)
         small = client.watch(Jobs.count)
         with trio.fail_after(60):
             with pytest.raises(ValueError, match="smaller parts"):

@@ -139,7 +139,7 @@ class Servers:
         route = self.routes(self.datacenter)
         handle: Any = await route.handle()
         try:
-            if handle is route.client:
+            if isinstance(handle, quorum.Client):
                 return int(await handle.with_token(self.token or "").backup(path))
             await self.read(BaseRegistry.check_operator)
             return int(await handle.server.backup(path))

@@ -159,6 +159,7 @@ class Replicated(StateMachine, Generic[S]):
         """The schema that the cluster has recorded; None until a version's first command."""
         self.number = 0
         """The `Moment.index` of the last call; 0 until the entry with `NUMBERING`."""
+        self._term = 0
         self._former: ActiveSchema | None = None
         self.in_thread = getattr(type(state), "in_thread", False) is True
         self.call_bytes_max = call_bytes_max
@@ -298,8 +299,9 @@ class Replicated(StateMachine, Generic[S]):
 
     @cached_property
     def paths(self) -> list[Path]:
-        """The paths of the object itself and of all its parts that have commands."""
-        return sorted({(), *(found.path for found in self._commands.values())})
+        """The paths of the object itself and of all its parts that have or contain commands."""
+        paths = [found.path for found in self._commands.values()]
+        return sorted({(), *(path[: end + 1] for path in paths for end in range(len(path)))})
 
     @property
     def uses_moments(self) -> bool:
@@ -375,7 +377,9 @@ class Replicated(StateMachine, Generic[S]):
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Call the methods; return their results as bytes, and those of a batch as `Results`."""
         indexes = range(entries.first, entries.last + 1)
-        results = list(map(self._apply_entry, entries.payloads, indexes, entries.stamps))
+        results = list(
+            map(self._apply_entry, entries.payloads, indexes, entries.terms, entries.stamps)
+        )
         self._announce(self._changed)
         self._changed.clear()
         return results
@@ -444,9 +448,7 @@ class Replicated(StateMachine, Generic[S]):
         self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment, host: str = ""
     ) -> Call:
         method = getattr(type(part_of(self.state, found.path)), found.attribute)
-        return Call(
-            caller, found.path, method, arguments, self.state, is_command=True, at=at, host=host
-        )
+        return Call(caller, found.path, method, arguments, self.state, True, at, host, self._term)  # noqa: FBT003
 
     def _announce(self, topics: set[Topic]) -> None:
         for listener in self.listeners:
@@ -537,7 +539,8 @@ class Replicated(StateMachine, Generic[S]):
             )
         raise UnreadableCall.because(why)
 
-    def _apply_entry(self, payload: bytes, index: Index, stamp: int) -> Any:
+    def _apply_entry(self, payload: bytes, index: Index, term: int, stamp: int) -> Any:
+        self._term = term
         calls = split_calls(payload)
         if calls is None:
             return self._apply(payload, index, stamp)

@@ -230,13 +230,14 @@ async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, 
     here = await agents.start("s1", server=True, bootstrap_expect=1, **wan, **issue("s1", ROLE))
     join = {"retry_join_wan": [here.address_wan], **WAN}
     true, false = {**issue("s2", role), **join}, {**issue("s3", ROLE), **join}
-    await agents.start("s2", server=True, bootstrap_expect=1, datacenter="dc2", **true)
+    there = await agents.start("s2", server=True, bootstrap_expect=1, datacenter="dc2", **true)
     await agents.start("s3", server=True, bootstrap_expect=1, datacenter="dc3", **false)
 
     async def are_met() -> bool:
         return len(await here.call(Wan.datacenters)) == 3
 
     await eventually(are_met)
+    await there.wait_leader()
     await here.at("dc2").put("k", b"v")
     with pytest.raises(NoPath, match=r"lacks the name server\.dc3\.catalog"):
         await here.at("dc3").put("k", b"v")

@@ -28,6 +28,7 @@ from catalog.registry.services.tables import (
     Owner,
     ServiceTables,
     node_topic,
+    service_topic,
 )
 from catalog.registry.services.values import (
     ALIVE,
@@ -375,7 +376,7 @@ class Services(ServiceTables):
         if old is not None and service.enable_tag_override and not retag:
             service = evolve_unchecked(service, tags=old.service.tags)
         self._put_instance(old, on.node.name, service, states)
-        return now().index
+        return index_of(service_topic(service.name))  # an earlier one, if nothing has changed
 
     # What a command concerns. On the node of an agent only the exact ID counts. Otherwise a write
     # that follows a removal would reach another service, for which its sender has no permission.
