@@ -82,6 +82,10 @@ class Refused(Exception):
         self.detail, self.code = detail, str(code)
 
 
+class CallRefused(Refused, CatalogError):
+    """The form in which a caller gets a `Refused` that is not a `quorum.CommandFailed` already."""
+
+
 class SessionLost(CatalogError):
     """A session ended, or lost a key, before its owner released it.
 

@@ -1,21 +1,81 @@
-"""Restoring a backup, from Python. Operators use the command `quorum backup restore`."""
+"""Restoring and reading a backup, from Python. Operators use the command `quorum backup restore`."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any, TypeVar
 
 import trio
-from attrs import evolve
+from attrs import evolve, field, frozen
 
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, Index, Members
 from quorum.errors import StorageError
+from quorum.machine.session_snapshot import wrapped_offset
+from quorum.objects.object_snapshot import plain_fields
+from quorum.objects.replicated_object import Replicated
 from quorum.storage import Storage
 from quorum.storage.disk import Disk
-from quorum.trio.backup_file import open_backup
+from quorum.trio.backup_file import check_backup, open_backup
 from quorum.trio.recovery import begin_recovery
 
-__all__ = ["restore"]
+__all__ = ["Backup", "restore"]
+
+S = TypeVar("S")
+
+
+@frozen
+class Backup:
+    """The backup of a replicated object, in memory. Its methods block, and need no server."""
+
+    cluster_id: str
+    index: Index
+    """The index of its last log entry."""
+    time: float
+    """The `Moment.time` of that entry."""
+    version: int
+    """The `Moment.version` of that entry."""
+    _state: bytes = field(repr=False)
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Backup:
+        """Check the content of a file; raise `StorageError` unless it is an intact backup."""
+        mark, chunks = check_backup("this file", _InMemory(data))
+        whole = b"".join(chunks)
+        state = whole[wrapped_offset(whole) :]
+        return cls(mark.members.cluster_id, mark.index, mark.stamp / 1000, mark.version, state)
+
+    def load(self, initial: S, *, version: int = 1) -> S:
+        """Return the saved object, with the class of `initial`, migrated up to `version`.
+
+        Raises `MachineTooOld` if this class would lose values.
+        """
+        machine = Replicated(initial)
+        machine.restore(self._state)
+        for due in range(self.version + 1, version + 1):
+            machine.migrate(due)
+        return machine.state
+
+    def fields(self) -> dict[str, Any]:
+        """Return the saved object as dicts, lists and scalars, without knowing its class."""
+        return dict(plain_fields(self._state))
+
+
+@frozen
+class _InMemory:
+    """A `Source` without a file."""
+
+    data: bytes
+
+    @property
+    def size(self) -> int:
+        return len(self.data)
+
+    def read_at(self, size: int, offset: int) -> bytes:
+        return self.data[offset : offset + size]
+
+    def close(self) -> None:
+        pass
 
 
 async def restore(

@@ -36,6 +36,7 @@ class Store:
         self.state: Any = state or Registry()
         self.index, self.time = 0, 0.0
         """The moment of the last command. A test may move both forward."""
+        self.term = 1
         self.token: str | None = None
         """The token of the calls; `None`: the server itself makes them."""
         self.changed: set[Topic] = set()
@@ -46,7 +47,7 @@ class Store:
     def do(self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         call, part = self._checked(command, args, kwargs, is_command=True)
         self.index, self.changed = self.index + 1, set()
-        call = attrs.evolve(call, at=quorum.Moment(self.index, self.time))
+        call = attrs.evolve(call, at=quorum.Moment(self.index, self.time), term=self.term)
         context = context_of(Running(call.at, changed=self.changed))
         return context.run(run_as, call, command, part, *args, **kwargs)
 
@@ -64,6 +65,7 @@ class Store:
                 self.index += 1
                 at = quorum.Moment(self.index, self.time)
                 call = quorum.Call("", path, type(part).tick, {}, self.state, True, at)
+                call = attrs.evolve(call, term=self.term)
                 context_of(Running(at, changed=self.changed)).run(run_as, call, part.tick)
 
     def copy(self) -> Store:

@@ -1,47 +1,43 @@
-"""An edited feature never rewrites what was acknowledged; see also `tests/quorum/replica`."""
+"""An edited registry never rewrites what was acknowledged; see also `tests/quorum/replica`."""
 
 from __future__ import annotations
 
 import pytest
 import trio
-from attrs import frozen
+from attrs import Factory, define
 
-from catalog import CatalogError, Command, Feature, Query, Table
+import quorum
+from catalog import BaseRegistry, CatalogError
 from catalog.testing import Cluster, open_cluster
-from quorum.health import check
+from quorum.batteries import Table
 from quorum.trio.server import loop_of
 from quorumkit.errors import first_error
 
 NAMES = ("al", "bo", "eva")
 
 
-@frozen
-class User:
-    name: str
-
-
-USERS = Table("users", User, "name")
-
-
-@frozen
-class Names(Query[tuple[str, ...]]):
-    def run(self, db):
-        return tuple(sorted(user.name for user in db[USERS].all()))
-
-
 def release(letters):
-    """Return a feature that ignores shorter names, so that its results never show an edit."""
+    """Return a registry that ignores shorter names, so that its results never show an edit."""
 
-    @frozen
-    class Add(Command[None]):
+    @define
+    class Users(BaseRegistry):
         __release__ = letters  # all these releases have the same file
-        name: str
+        users: Table[str, bool] = Factory(Table)
 
-        def apply(self, db):
-            if len(self.name) >= letters:
-                db[USERS].put(User(self.name))
+        @quorum.command
+        def add(self, name: str) -> None:
+            if len(name) >= letters:
+                self.users.put(name, True)
 
-    return Feature("users", tables=[USERS], commands=[Add], queries=[Names])
+        def names(self) -> tuple[str, ...]:
+            return tuple(self.users.scan())
+
+    return Users
+
+
+def names_at(agent):
+    """Return the rows of an agent's own replica."""
+    return agent.node.server.replica.peek(lambda it: it.names())
 
 
 OLD, HARMLESS, CHECKED = release(0), release(1), release(3)
@@ -50,7 +46,7 @@ OLD, HARMLESS, CHECKED = release(0), release(1), release(3)
 async def write(cluster):
     """Store the names with the old release."""
     for name in NAMES:
-        await cluster.nodes["s1"].do(OLD.commands[0](name))
+        await cluster.nodes["s1"].do(OLD.add, name)
 
 
 async def stop_cleanly(cluster, name):
@@ -71,8 +67,8 @@ async def test_the_only_server_keeps_its_data(autojump_clock, stop, feature):
         await write(cluster)
         await stop(cluster, "s1")
         node = await cluster.start("s1", feature)
-        assert NAMES == Names().run(node.server.db)
-        assert NAMES == await node.read(Names())
+        assert NAMES == names_at(node)
+        assert NAMES == await node.read(feature.names)
 
 
 async def test_the_only_server_refuses_an_edit_after_a_crash(autojump_clock):
@@ -99,10 +95,10 @@ async def test_a_rollout_with_crashes_takes_the_state_from_the_leader(autojump_c
             await cluster.crash(name)
             node = await cluster.start(name, CHECKED)
             with trio.fail_after(60):
-                while not (node.raft and check(node.raft.statistics()).ready):  # noqa: ASYNC110
+                while not await node.is_ready():  # noqa: ASYNC110
                     await trio.sleep(0.05)
             assert node.raft.statistics().compared
-            assert NAMES == Names().run(node.server.db)
+            assert NAMES == names_at(node)
 
 
 @pytest.mark.long
@@ -114,22 +110,22 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
     async with open_cluster(OLD, clients=0) as cluster:
         await cluster.settle()
         last = next(node for node in cluster.nodes.values() if node.raft.is_leader)
-        raft, add = last.raft, OLD.commands[0]
+        raft, add = last.raft, OLD.add
         assert raft is not None
         others = sorted(cluster.nodes.keys() - {raft.id})
         for name in others:
             await stop_cleanly(cluster, name)
-            await last.do(add(name))
+            await last.do(add, name)
             await cluster.start(name, CHECKED)
             await trio.sleep(10)
             assert name in raft.statistics().outvoted
         async with loop_of(raft).applier.paused():
             with trio.move_on_after(0.1):
-                await last.do(add("unanswered"))
+                await last.do(add, "unanswered")
             await last.hand_over()
             await stop_cleanly(cluster, raft.id)
         await cluster.start(raft.id, CHECKED)
         await trio.sleep(30)
         for node in cluster.nodes.values():
             assert await node.is_ready()
-            assert (*others, "unanswered") == Names().run(node.server.db)
+            assert (*others, "unanswered") == names_at(node)

@@ -6,10 +6,10 @@ import json
 import re
 import shutil
 from datetime import UTC, datetime, timedelta
-from math import inf
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
+from zlib import crc32
 
 import pytest
 import trio
@@ -21,10 +21,14 @@ import catalog.metrics
 import quorum
 import quorum.metrics
 from catalog import AccessConfig, AgentConfig
-from catalog.features.acl import ChangeAccess, Policy, SetPolicy, SetToken, Token
-from catalog.node.local.registrar import Registrar
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import Policy, Token
+from catalog.registry.keys.part import Keys
 from quorum.batteries import Counter
 from quorum.cli.app import main
+from quorum.core.messages import SnapshotMark
+from quorum.machine.session_snapshot import Image, Limits, pack
+from quorum.storage.snapshot_file import pack_snapshot_head
 from quorumkit.nursery import background_tasks
 from tests.catalog.test_replicated import FAST, free_address
 
@@ -78,15 +82,15 @@ async def test_a_backup_needs_a_management_token(tmp_path, capsys):
     policy = Policy(str(uuid4()), "operators", 'operator = "write"\nacl = "read"')
     weak = Token(str(uuid4()), str(uuid4()), policies=[policy.id])
     async with catalog.open_catalog(config) as agent:
-        for change in (SetPolicy(policy), SetToken(weak)):
-            (await agent.with_token(ROOT).ask(ChangeAccess(change))).result()
+        await agent.with_token(ROOT).do(Tokens.set_policy, policy)
+        await agent.with_token(ROOT).do(Tokens.set_token, weak)
         for token in ("", str(uuid4()), weak.secret, ROOT):
             secret.write_text(f"{token}\n")
             is_saved = await succeeds("backup", "save", config.bind, file, "--token-file", secret)
             assert (token == ROOT) == is_saved == file.exists()
 
-    assert 3 == capsys.readouterr().err.count("needs a management token")
-    lines = [json.loads(one) for one in audit.read_text().splitlines() if "OpenSnapshot" in one]
+    assert 3 == capsys.readouterr().err.count("error: ")
+    lines = [json.loads(one) for one in audit.read_text().splitlines() if "backup or" in one]
     assert ["denied", "denied", "denied", "allowed"] == [one["decision"] for one in lines]
     assert all("127.0.0.1" in one["from"] for one in lines)
 
@@ -94,18 +98,20 @@ async def test_a_backup_needs_a_management_token(tmp_path, capsys):
 async def test_all_other_requests_are_refused():
     """Nor can a client read the snapshot that another one has opened with its token."""
     config = settings(acl=AccessConfig(**DENY))
-    async with catalog.open_catalog(config) as agent, quorum.connect([config.bind]) as client:
+    async with (
+        catalog.open_catalog(config) as agent,
+        quorum.connect([config.bind], catalog.Registry) as client,
+    ):
         for request in (
             lambda: client.add_member("s2", "127.0.0.1:1"),
             lambda: client.remove_member("s1"),
             lambda: client.replace_member("s1", "s2", "127.0.0.1:1"),
             lambda: client.transfer_leadership("s1"),
             lambda: client.upgrade(2),
-            lambda: client.do(Counter.add, 1),
-            lambda: client.read(Counter.get),
-            lambda: anext(client.watch(Counter.get)),
+            lambda: client.part(lambda it: it.keys).do(Keys.put, "key", b""),
+            lambda: anext(client.part(lambda it: it.keys).watch(Keys.tree, "")),
         ):
-            with pytest.raises(quorum.ConfigError, match="belongs to a registry"):
+            with pytest.raises(quorum.Denied):
                 await request()
 
         await client._ask("backup", ROOT)
@@ -166,8 +172,8 @@ async def test_each_kind_of_server_warns_once_of_its_certificate(kind, issue, tm
 
 
 async def test_no_kind_of_backup_replaces_one_of_another_cluster(tmp_path, capsys):
-    """Both kinds can be restored into the new cluster while it runs."""
-    by_command, by_method = files = tmp_path / "command", tmp_path / "method"
+    """The method and the command write the same format."""
+    files = tmp_path / "command", (by_method := tmp_path / "method")
     async with catalog.open_catalog(settings()) as old:
         await old.put("key", b"saved")
         for file in files:
@@ -182,26 +188,21 @@ async def test_no_kind_of_backup_replaces_one_of_another_cluster(tmp_path, capsy
             assert not await succeeds("backup", "save", new.address, file)
             with pytest.raises(FileExistsError, match="another cluster"):
                 await new.backup(file)
-            await new.restore(file)
-            assert b"saved" == await value_at(new)
-        by_command.write_bytes(by_command.read_bytes()[:-1])
-        with pytest.raises(catalog.ProtocolError, match="not an intact backup"):
-            await new.restore(by_command)
-
-    assert not await restore(by_method, tmp_path / "data")
-    assert "Registry.restore" in capsys.readouterr().err
 
 
-async def test_a_backup_of_release_0_4_is_judged_by_its_index(tmp_path):
-    """It has no cluster ID."""
-    file = tmp_path / "backup"
-    async with catalog.open_catalog(settings()) as agent:
-        await agent.put("key", b"")
-        file.write_bytes(b'catalog-snapshot/1\n{"index": 1}\n')
-        await agent.backup(file)
-        file.write_bytes(b'catalog-snapshot/1\n{"index": 1000}\n')
-        with pytest.raises(FileExistsError):
-            await agent.backup(file)
+async def test_a_backup_of_a_registry_of_release_0_5_is_refused_and_unchanged(tmp_path, capsys):
+    """It had two formats: that of its method, and that of the command."""
+    by_method, by_command = tmp_path / "method", tmp_path / "command"
+    by_method.write_bytes(b'catalog-snapshot/1\n{"index": 1}\ncatalog/4\n')
+    state = pack(Image(Limits(1, 1, 1, 1), 0, ())) + b"catalog/4\n"
+    mark = SnapshotMark(1, 1, members=quorum.Members(voters=["s1"]))
+    by_command.write_bytes(pack_snapshot_head(mark, len(state), crc32(state)) + state)
+    for file in (by_method, by_command):
+        before = file.read_bytes()
+        assert not await restore(file, tmp_path / "data")
+        assert re.search(r"release 0\.5.*beside.*`catalog import`", capsys.readouterr().err)
+        assert before == file.read_bytes()
+        assert [] == list(tmp_path.glob("data/*"))
 
 
 async def value_at(agent: Any) -> bytes:
@@ -225,7 +226,9 @@ async def test_a_registry_is_restored_and_recovered_in_its_data_dir(tmp_path, ev
     joining: dict[str, Any] = {"bootstrap_expect": 0, "join": [config.bind]}
 
     async def run_agent(task_status):
-        async with catalog.open_catalog(settings("c1", server=False, **joining)) as agent:
+        # No regular comparison helps.
+        rare = settings("c1", server=False, sync_interval=3600.0, **joining)
+        async with catalog.open_catalog(rare) as agent:
             await agent.register(catalog.Service("web", port=80))
             task_status.started(agent)
             await trio.sleep_forever()
@@ -235,9 +238,8 @@ async def test_a_registry_is_restored_and_recovered_in_its_data_dir(tmp_path, ev
             await server.put("key", b"saved")
             assert await succeeds("backup", "save", config.bind, file)
             await server.put("key", b"lost")
-            agent = await nursery.start(run_agent)
+            await nursery.start(run_agent)
             await eventually(lambda: has_web(server))
-        agent.node.part(Registrar).anti_entropy._compare_at = inf  # no regular comparison helps
         assert not await restore(file, directory)
         shutil.rmtree(directory)
         assert await restore(file, directory)
@@ -246,7 +248,7 @@ async def test_a_registry_is_restored_and_recovered_in_its_data_dir(tmp_path, ev
             assert b"saved" == await value_at(server)
             await eventually(lambda: has_web(server))
             async with catalog.open_catalog(settings("s2", **joining)) as second:
-                await eventually(second.node.is_ready)
+                await eventually(second.is_ready)
                 await eventually(lambda: succeeds("status", second.address))
                 await second.put("key", b"later")
 

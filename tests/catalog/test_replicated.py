@@ -21,9 +21,8 @@ import quorum.blocking
 import rumor
 from benchmarks.raft.cluster import free_ports
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
-from catalog.cluster.operator import Health, Peers, RemovePeer
-from catalog.members import ChangeKeyring, JoinGossip
 from catalog.config.autopilot import AutopilotConfig
+from catalog.operator import Membership, Operator
 from quorum import health
 from quorum.batteries import Counter
 from quorum.cli.app import main
@@ -83,10 +82,10 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
         assert 42 == await client.do(Counter.add, 2)
     assert 42 == await servers.replicas["d"].read(Counter.get)
     async with catalog.connect(servers.addresses["d"]) as operator:
-        assert ["b", "c", "d"] == [one.name for one in (await operator.ask(Peers())).peers]
+        assert ["b", "c", "d"] == [one.name for one in (await operator.call(Operator.peers)).peers]
 
         async def has_three_servers() -> bool:  # the fourth is listed until gossip has lost it
-            return 3 == len((await operator.ask(Health())).servers)
+            return 3 == len((await operator.call(Operator.health)).servers)
 
         await eventually(has_three_servers)
         assert 4 == len(await operator.members())
@@ -131,7 +130,7 @@ async def test_a_sole_founder_with_an_empty_disk_rejoins(nursery, eventually, tm
         if is_removed:
             async with catalog.connect(servers.addresses["b"]) as operator:
                 await client.read(Counter.get)  # there is a new leader
-                await operator.ask(RemovePeer("a"))
+                await operator.call(Operator.remove_peer, "a")
             await eventually(lambda: has_voters("b", "c"))
 
     address = servers.addresses["a"]
@@ -227,7 +226,7 @@ async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path
     async with quorum.connect(seeds, tls=quorum.Tls(user, user, ca), timeout=40) as client:
         assert 1 == await client.do(Counter.add, 1)
     async with catalog.connect(servers.addresses["a"], trust=Trust(ca, user, user)) as operator:
-        assert 2 == (await operator.ask(ChangeKeyring())).members
+        assert 2 == (await operator.call(Membership.change_keys)).members
     for tls in (quorum.Tls(stranger, stranger, ca), None):
         async with quorum.connect(seeds, tls=tls, timeout=0.5) as client:
             with pytest.raises(quorum.Unavailable):
@@ -235,7 +234,7 @@ async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path
 
 
 async def test_a_server_of_a_registry_is_not_admitted(nursery, agents, eventually):
-    """It says which feature it lacks."""
+    """It says that it replicates something else."""
     servers = Servers(nursery)
     servers.start("a", bootstrap_expect=1)
     async with quorum.connect([servers.addresses["a"]], timeout=40) as client:
@@ -243,7 +242,7 @@ async def test_a_server_of_a_registry_is_not_admitted(nursery, agents, eventuall
         other = await agents.start_server("s2", join=[servers.addresses["a"]])
 
         async def is_refused() -> bool:
-            return "s2 lacks the feature 'replicated-object'" in (await other.info())["state"]
+            return "s2 replicates the kind 'registry'" in (await other.info())["state"]
 
         await eventually(is_refused)
         assert ("a",) == (await client.status()).members.everyone
@@ -313,8 +312,8 @@ async def test_an_old_server_ends_when_it_hears_of_a_recovery(tmp_path):
     new = configure("b", "new", bootstrap_expect=1)
 
     async def run_until_it_hears() -> None:
-        async with catalog.open_replica(old, Counter()), catalog.connect_node(new.bind) as operator:
-            await operator.ask(JoinGossip((old.bind,)))
+        async with catalog.open_replica(old, Counter()), catalog.connect(new.bind) as operator:
+            await operator.call(Membership.join_gossip, (old.bind,))
             await trio.sleep(40)
 
     async with catalog.open_replica(new, Counter()) as recovered:

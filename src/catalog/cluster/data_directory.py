@@ -41,8 +41,8 @@ JOURNAL_FILES = "journal-*[0-9]"
 REMEDY = "restore it, or start with an empty directory under a new name"
 OLD_REGISTRY = (
     "a registry of release 0.5 (or of `open_replica`), which this registry cannot read. Run 0.5 on "
-    "it, start this release beside it with an empty directory, and move the data with `catalog "
-    "import`; see the changelog"
+    "it, start this release beside it with an empty directory, and copy the data with `catalog "
+    "import-consul --from HTTP_ADDRESS`; see 'Moving in from 0.5' in apps/agent/docs/production.md"
 )
 
 

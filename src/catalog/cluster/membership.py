@@ -60,6 +60,9 @@ S = TypeVar("S")
 REMOVAL_SECONDS_MAX: Final = 5.0
 """How long a server that leaves waits for the others to remove it from Raft."""
 
+_COMMANDS: Final[dict[type, tuple[str, ...]]] = {}
+"""The commands of each class. Finding them is slow, and simulations start many servers."""
+
 
 @frozen
 class FormedServer(Generic[S]):
@@ -147,7 +150,9 @@ class Membership:
 
         """
         config, home, network, status = self.config, self._home, self.network, self.status
-        status.command_names = tuple(sorted(quorum.Replicated(state).command_names))
+        if type(state) not in _COMMANDS:
+            _COMMANDS[type(state)] = tuple(sorted(quorum.Replicated(state).command_names))
+        status.command_names = _COMMANDS[type(state)]
 
         def wait(reason: str) -> None:
             status.state = reason
@@ -161,6 +166,8 @@ class Membership:
 
         await BootstrapTask(config, home, self.gossip, self.agents, network).run(wait)
         links, random = network.open_links(), Random(self._random.getrandbits(64))
+        if self.agents.me.metadata.kind == REGISTRY and isinstance(links, quorum.TcpLinks):
+            links.certificate_expiry = None  # its agent watches the same files
         options = {"config": config.raft, "random": random, **options}
         async with (
             quorum.open_replica(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from logging import ERROR
@@ -34,6 +35,7 @@ class AgentStatus:
     """The commands of the class that the server replicates."""
     needs_token: bool = False
     """See `AgentInfo`, also for `instance`."""
+    count_services: Callable[[], int] = int
     instance: str = Factory(lambda: uuid4().hex)
     _started: float = Factory(trio.current_time)
     _exclusion: str = ""
@@ -86,6 +88,7 @@ class AgentStatus:
             instance=self.instance,
             uptime=self.uptime,
             needs_token=self.needs_token,
+            services=self.count_services(),
         )
         if server is None:
             return info

@@ -12,6 +12,7 @@ from catalog.needs import needs_of
 from catalog.registry.access.part import Tokens
 from catalog.registry.indexes import Indexes
 from catalog.registry.kept import Holders
+from catalog.registry.listing import Listing
 from catalog.registry.settings import Settings
 from catalog.unchecked import validate
 from quorum.batteries import Table
@@ -28,6 +29,10 @@ class BaseRegistry(quorum.Guarded):
     indexes: Indexes = Factory(Indexes)
     settings: Settings = Factory(Settings)
     holders: Holders = Factory(Holders)
+    listing: Listing = Factory(Listing)
+
+    def check_operator(self) -> None:
+        """Do nothing. Like a backup, this query needs a management token."""
 
     def _allows(self, call: quorum.Call) -> bool:
         owner = reduce(getattr, call.path, self)

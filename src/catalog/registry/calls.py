@@ -64,7 +64,8 @@ def now() -> quorum.Moment:
 
 def reply(value: T, index: int) -> Reply[T]:
     """Return the result of a query, without the parts that its caller may not read."""
-    return Reply(value, max(index, 1)).visible_to(caller())
+    floor = registry().indexes.floors.get("recovery") or 1
+    return Reply(value, max(index, floor)).visible_to(caller())
 
 
 def announce(event: str, *details: object) -> None:

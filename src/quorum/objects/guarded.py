@@ -46,6 +46,8 @@ class Call:
     """The moment of a command, while it is applied."""
     host: str = ""
     """The client's host, for logs. Empty for a `Replica`, and while a command is applied."""
+    term: int = 0
+    """The Raft term of a command's log entry, while it is applied."""
 
 
 class Guarded(ABC):

@@ -15,7 +15,7 @@ from quorum.errors import StorageError
 from quorum.machine.session_snapshot import wrapped_offset
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.storage.backup_target import choose_target, is_of_registry, raise_if_saved_beside
-from quorum.storage.disk import Disk, RealDisk
+from quorum.storage.disk import Disk, RealDisk, Source
 from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
 from quorumkit.durable_files import unfinished_path
 
@@ -59,15 +59,20 @@ def open_backup(
 ) -> Iterator[tuple[SnapshotMark, Iterator[bytes]]]:
     """Check a backup, and yield its mark and the chunks of its state. This blocks."""
     with closing((disk or RealDisk()).open(path)) as source:
-        if is_of_registry(source):
-            raise StorageError(f"{path} {OLD_REGISTRY}")
-        check_snapshot_format(str(path), source)
-        try:
-            backup = check_snapshot(source)
-        except ValueError as error:
-            raise StorageError(f"{path} is not an intact backup: {error}") from None
-        data = SnapshotFile(source, backup.start, backup.size)
-        state_at = wrapped_offset(data.read(0, CHUNK_BYTES))
-        if state_at < data.size and data.read(state_at, len(_OLD_STORE)) == _OLD_STORE:
-            raise StorageError(f"{path} {OLD_REGISTRY}")
-        yield backup.mark, (data.read(at, CHUNK_BYTES) for at in range(0, data.size, CHUNK_BYTES))
+        yield check_backup(str(path), source)
+
+
+def check_backup(name: str, source: Source) -> tuple[SnapshotMark, Iterator[bytes]]:
+    """Return the mark of a backup and the chunks of its state, or raise `StorageError`."""
+    if is_of_registry(source):
+        raise StorageError(f"{name} {OLD_REGISTRY}")
+    check_snapshot_format(name, source)
+    try:
+        backup = check_snapshot(source)
+    except ValueError as error:
+        raise StorageError(f"{name} is not an intact backup: {error}") from None
+    data = SnapshotFile(source, backup.start, backup.size)
+    state_at = wrapped_offset(data.read(0, CHUNK_BYTES))
+    if state_at < data.size and data.read(state_at, len(_OLD_STORE)) == _OLD_STORE:
+        raise StorageError(f"{name} {OLD_REGISTRY}")
+    return backup.mark, (data.read(at, CHUNK_BYTES) for at in range(0, data.size, CHUNK_BYTES))

@@ -1,4 +1,4 @@
-"""A server that lacks a feature of the cluster, or its access control, gets no vote."""
+"""A server that lacks a command of the cluster, or its access control, gets no vote."""
 
 from __future__ import annotations
 
@@ -7,23 +7,36 @@ import sys
 
 import pytest
 import trio
-from attrs import evolve, frozen
+from attrs import Factory, define, evolve
 
-from catalog import AccessConfig, AgentConfig, Feature, Table
-from catalog.features.acl import ACL
+import quorum
+from catalog import AccessConfig, AgentConfig, BaseRegistry
 from catalog.testing import Cluster, open_cluster
 from catalog.testing.cluster import Configure
+from quorum.batteries import Table
 
 
-@frozen
-class Row:
-    """A row."""
+@define
+class Books(BaseRegistry):
+    """The older release."""
 
-    name: str
+    books: Table[str, int] = Factory(Table)
 
 
-BOOKS = Feature("books", [Table("books", Row, "name")])
-FILMS = Feature("films", [Table("films", Row, "name")], version=2)
+@define
+class Films(Books):
+    """The newer release."""
+
+    films: Table[str, int] = Factory(Table)
+
+
+@define
+class Songs(BaseRegistry):
+    """Another class."""
+
+    @quorum.command
+    def sing(self) -> None:
+        """Change nothing."""
 
 
 async def servers_after_a_while(cluster: Cluster) -> tuple[str, ...]:
@@ -33,35 +46,46 @@ async def servers_after_a_while(cluster: Cluster) -> tuple[str, ...]:
 
 
 async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_clock):
-    """It needs each feature, and in the active version."""
-    async with open_cluster(BOOKS, FILMS, servers=1, clients=0) as cluster:
+    """It needs each command of the voters, whether its class is older or another one."""
+    async with open_cluster(Films, servers=1, clients=0) as cluster:
         await servers_after_a_while(cluster)
-        for features, lacks in (
-            ([BOOKS], "s4 lacks the feature 'films'"),
-            ([BOOKS, evolve(FILMS, version=1)], "s4 lacks version 2 of the feature 'films'"),
+        for kind, lacks in (
+            (Songs, "s4 lacks the command 'books.pop' and 3 more"),
+            (Books, "s4 lacks the command 'films.pop' and 1 more"),
         ):
-            node = await cluster.start("s4", *features)
+            node = await cluster.start("s4", kind)
             assert "s4" not in await servers_after_a_while(cluster)
             assert lacks in (await node.info())["state"]
             await cluster.crash("s4")
 
-        await cluster.start("s4", BOOKS, FILMS)
+        await cluster.start("s4", Films)
         assert "s4" in await servers_after_a_while(cluster)
 
 
 async def test_a_server_that_left_does_not_return_below_the_active_version(autojump_clock, caplog):
     """It has its data and asks for no admission, so the leader's log names what it lacks."""
-    async with open_cluster(evolve(FILMS, version=1), clients=0) as cluster:
+    async with open_cluster(Books, clients=0) as cluster:
         await cluster.nodes["s3"].leave()
         for name in ("s1", "s2"):
             await cluster.crash(name)
-            await cluster.start(name, FILMS)
+            await cluster.start(name, Films)
         assert "s3" not in await servers_after_a_while(cluster)
 
         await cluster.start("s3")
 
         assert "s3" not in await servers_after_a_while(cluster)
-        assert "s3 lacks version 2 of the feature 'films'" in caplog.text
+        assert "s3 lacks the command 'films.pop'" in caplog.text
+
+
+async def test_an_old_server_is_admitted_while_a_voter_has_its_release(autojump_clock):
+    """A rollout can be undone by replacing servers."""
+    async with open_cluster(Books, clients=0) as cluster:
+        for name in ("s1", "s2"):
+            await cluster.crash(name)
+            await cluster.start(name, Films)
+        await cluster.start("s4", Books)
+
+        assert "s4" in await servers_after_a_while(cluster)
 
 
 def protecting(*names: str) -> Configure:
@@ -76,18 +100,20 @@ def protecting(*names: str) -> Configure:
 
 async def test_a_new_server_without_access_control_gets_no_data(autojump_clock):
     """It would answer stale reads without a token."""
-    async with open_cluster(ACL, servers=1, clients=0, configure=protecting("s1", "s3")) as cluster:
+    async with open_cluster(
+        Books, servers=1, clients=0, configure=protecting("s1", "s3")
+    ) as cluster:
         node = await cluster.start("s2")
         await cluster.start("s3")
 
         assert ("s1", "s3") == await servers_after_a_while(cluster)
-        assert node.server is None
+        assert node.node.server is None
         assert "s2 has no access control, unlike s1" in (await node.info())["state"]
 
 
 async def test_a_new_server_with_access_control_joins_a_cluster_without(autojump_clock):
     """So it can be enabled by replacing one server after the other."""
-    async with open_cluster(ACL, servers=1, clients=0, configure=protecting("s2")) as cluster:
+    async with open_cluster(Books, servers=1, clients=0, configure=protecting("s2")) as cluster:
         await cluster.start("s2")
 
         assert ("s1", "s2") == await servers_after_a_while(cluster)
@@ -97,7 +123,7 @@ async def test_a_new_server_with_access_control_joins_a_cluster_without(autojump
 async def test_servers_with_and_without_access_control_found_no_cluster(autojump_clock, caplog):
     """The log says which one to change."""
     with pytest.raises(AssertionError, match="the cluster has not formed"):
-        async with open_cluster(ACL, servers=2, clients=0, configure=protecting("s1")):
+        async with open_cluster(Books, servers=2, clients=0, configure=protecting("s1")):
             pass
 
     assert "s2 has no access control, unlike s1" in caplog.text
@@ -109,7 +135,7 @@ def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
     code = "import sys, catalog.node.replicated; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
-    assert [] == [one for one in loaded if one.startswith(("catalog.store", "catalog.features"))]
+    assert [] == [one for one in loaded if one.startswith("catalog.registry.base")]
 
 
 @pytest.mark.long

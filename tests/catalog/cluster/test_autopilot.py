@@ -107,7 +107,7 @@ def test_removal_of_failed_servers_can_be_disabled_and_limited():
 
 def test_a_server_that_lacks_a_feature_is_neither_added_nor_promoted():
     """It could not apply the log."""
-    seen = {**THREE, "d": evolve(WELL, lacks="the feature 'gpus'")}
+    seen = {**THREE, "d": evolve(WELL, lacks=True)}
 
     assert decided(members("abc"), seen) is None
     assert decided(members("abc", "d"), seen) is None

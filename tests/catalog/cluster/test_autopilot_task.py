@@ -7,11 +7,8 @@ import trio
 
 from catalog import Agent, NoLeader
 from catalog.cluster.autopilot_task import Autopilot
-from catalog.cluster.operator import Health, Peers, RemovePeer, TransferLeadership
-from catalog.members import ForceLeave
 from catalog.config.autopilot import AutopilotConfig
-from catalog.features.services.queries import Nodes
-from catalog.rpc.request import Consistency
+from catalog.operator import Membership, Operator
 from catalog.testing import open_cluster
 from quorum import Members
 
@@ -21,7 +18,7 @@ RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
 
 async def voters_of(agent: Agent) -> list[str]:
     """Return the names of the voters, as an agent says."""
-    report = await agent.ask(Peers())
+    report = await agent.call(Operator.peers)
     return [peer.name for peer in report.peers if peer.voter]
 
 
@@ -44,7 +41,7 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
     await servers["s1"].put("key", b"two of three")
 
     async def is_seen_as_lost() -> bool:
-        report = await fourth.ask(Health())
+        report = await fourth.call(Operator.health)
         lost = [one.name for one in report.servers if one.standing == "lost" and one.voter]
         return ["s2"] == lost and (False, 0) == (report.healthy, report.failure_tolerance)
 
@@ -61,16 +58,16 @@ async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents,
     first = servers["s1"]
 
     async def is_seen() -> bool:
-        report = await first.ask(Health(Consistency.STALE))
+        report = await first.call(Operator.health, stale=True)
         first_one, *others = report.servers
         return "no leader" in first_one.problem and {"lost"} == {one.standing for one in others}
 
     await eventually(is_seen)
     with pytest.raises(NoLeader, match=r"for \d+ s; voters: s1, s2, s3; s2 does not respond, s3"):
         await first.put("key", b"value")
-    peers = (await first.ask(Peers(Consistency.STALE))).peers
+    peers = (await first.call(Operator.peers, stale=True)).peers
     assert ["s1", "s2", "s3"] == [peer.name for peer in peers if peer.voter]
-    assert -2 == (await first.ask(Health(Consistency.STALE))).failure_tolerance
+    assert -2 == (await first.call(Operator.health, stale=True)).failure_tolerance
 
 
 @pytest.mark.long
@@ -111,7 +108,7 @@ async def test_a_server_without_its_disk_is_admitted_again(agents, eventually):
 
     async def votes() -> bool:
         assert ["s1", "s2", "s3"] == await voters_of(rest)
-        return bool((await rest.ask(Health())).failure_tolerance == 1)
+        return bool((await rest.call(Operator.health)).failure_tolerance == 1)
 
     await eventually(votes)
     found = await again.get("key")
@@ -148,21 +145,21 @@ async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents
     client = await agents.start("c1", join=[servers["s2"].address])
     leader = await client.wait_leader()
     to = next(name for name in servers if name != leader)
-    assert to == await client.ask(TransferLeadership(to))
+    assert to == await client.call(Operator.transfer_leadership, to)
 
     async def leads() -> bool:
-        report = await client.ask(Peers())
+        report = await client.call(Operator.peers)
         return [to] == [peer.name for peer in report.peers if peer.leader]
 
     await eventually(leads)
     with pytest.raises(ValueError, match="there are: s1, s2, s3"):
-        await client.ask(TransferLeadership("c1"))
+        await client.call(Operator.transfer_leadership, "c1")
     with pytest.raises(ValueError, match="there are: s1, s2, s3"):
-        await client.ask(RemovePeer("c1"))
+        await client.call(Operator.remove_peer, "c1")
     await agents.crash(leader)
-    await client.ask(RemovePeer(leader))
+    await client.call(Operator.remove_peer, leader)
     assert leader not in await voters_of(client)
-    assert await client.ask(TransferLeadership()) not in (to, leader)
+    assert await client.call(Operator.transfer_leadership) not in (to, leader)
 
 
 @pytest.mark.long
@@ -171,12 +168,12 @@ async def test_a_failed_server_is_made_to_leave(agents, eventually):
     servers = await agents.start_three(autopilot=RULES)
     client = await agents.start("c1", join=[servers["s1"].address])
     with pytest.raises(ValueError, match="c1 does not know a failed member 's3'"):
-        await client.ask(ForceLeave("s3"))
+        await client.call(Membership.force_leave, "s3")
     await agents.crash("s3")
 
     async def has_left() -> bool:
         try:
-            await client.ask(ForceLeave("s3"))
+            await client.call(Membership.force_leave, "s3")
         except ValueError:  # gossip has not noticed yet
             return False
         return True
@@ -184,7 +181,7 @@ async def test_a_failed_server_is_made_to_leave(agents, eventually):
     await eventually(has_left)
 
     async def is_gone() -> bool:
-        nodes = (await client.ask(Nodes())).value
+        nodes = await client.nodes()
         return ["s1", "s2"] == await voters_of(client) and ["c1", "s1", "s2"] == sorted(
             view.node.name for view in nodes
         )
@@ -197,7 +194,7 @@ async def test_a_server_that_answered_as_a_learner_adds_no_tolerance(autojump_cl
     async with open_cluster(clients=0) as cluster:
         await trio.sleep(30)
         leader = await cluster.leader()
-        assert 1 == (await leader.ask(Health())).failure_tolerance
+        assert 1 == (await leader.call(Operator.health)).failure_tolerance
         before = Members(voters=("s1", "s2"), learners=("s3",))
         monkeypatch.setattr(Autopilot, "_members", before)
-        assert 0 == (await leader.ask(Health())).failure_tolerance
+        assert 0 == (await leader.call(Operator.health)).failure_tolerance

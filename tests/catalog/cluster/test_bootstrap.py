@@ -12,7 +12,7 @@ from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.members import MemberHealth, Role
 
 
-def known(state: BootstrapState, expect: int = 3, **features: int) -> KnownAgent:
+def known(state: BootstrapState, expect: int = 3, kind: str = "registry") -> KnownAgent:
     """Return the gossip view of a server with this bootstrap state."""
     metadata = AgentMetadata(
         Role.SERVER,
@@ -21,7 +21,7 @@ def known(state: BootstrapState, expect: int = 3, **features: int) -> KnownAgent
         cluster_id=state.cluster_id,
         digest=state.digest,
         agreed=state.agreed,
-        features=features,
+        kind=kind,
     )
     return KnownAgent(state.name, ("127.0.0.1", 1), MemberHealth.ALIVE, metadata)
 
@@ -241,15 +241,15 @@ def test_no_two_agreed_sets_share_a_server(data):
 
 
 def test_a_server_that_lacks_a_feature_is_not_counted():
-    """It says what it lacks, and so do the others until they are enough without it."""
+    """It replicates something else. It says so, and so do the others until they are enough."""
     a, b, c, d = fresh("a", "b", "c", "d")
-    seen = [known(a, kv=1, gpus=2), known(b, kv=1, gpus=1), known(c, kv=1)]
+    seen = [known(a), known(b), known(c, kind="object")]
 
     for one in (a, c):
         state, waits = advance(one, 3, seen)
         assert (one, True) == (state, waits.problem)
-        assert "c lacks the feature 'gpus'" in waits.text
+        assert "start all servers with the same class" in waits.text
 
-    seen.append(known(d, kv=1, gpus=1))
+    seen.append(known(d))
     assert ("a", "b", "d") == advance(a, 3, seen)[0].proposal
     assert c == advance(c, 3, seen)[0]

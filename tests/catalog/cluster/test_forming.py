@@ -7,53 +7,40 @@ from itertools import count
 
 import pytest
 import trio
-from attrs import evolve, frozen
+from attrs import Factory, define, evolve
 
 import quorum
 import rumor
-from catalog import Command, Feature, Table
+from catalog import BaseRegistry
 from catalog.config import SERVERS_MAX
-from catalog.operator import ForceLeave, Health, Peers, Ready, RemovePeer
+from catalog.operator import AgentStatus, Membership, Operator
 from catalog.testing import open_cluster
+from quorum.batteries import Table
 from quorum.storage.acceptance import accept
 from quorumkit.addresses import parse_address
 
 DRAWN = count()
 
 
-@frozen
-class Ticket:
-    """A row."""
+@define
+class Tickets(BaseRegistry):
+    """A small registry."""
 
-    id: str
+    tickets: Table[int, bool] = Factory(Table)
 
+    @quorum.command
+    def touch(self) -> None:
+        """Change nothing."""
 
-TICKETS = Table("tickets", Ticket, "id")
-
-
-@frozen
-class Touch(Command[None]):
-    """Changes nothing."""
-
-    def apply(self, db):
-        """Do nothing."""
-
-
-@frozen
-class Issue(Command[None]):
-    """Is not deterministic."""
-
-    def apply(self, db):
+    @quorum.command
+    def issue(self) -> None:
         """Store another row on each server."""
-        db[TICKETS].put(Ticket(str(next(DRAWN))))
-
-
-FEATURE = Feature("tickets", [TICKETS], [Touch, Issue])
+        self.tickets.put(next(DRAWN), True)
 
 
 async def voters_of(node) -> list[str]:
     """Return the names of the voters."""
-    return [peer.name for peer in (await node.ask(Peers())).peers if peer.voter]
+    return [peer.name for peer in (await node.call(Operator.peers)).peers if peer.voter]
 
 
 async def test_new_servers_found_no_cluster_while_the_old_ones_are_down(autojump_clock):
@@ -64,7 +51,7 @@ async def test_new_servers_found_no_cluster_while_the_old_ones_are_down(autojump
         is_new = config.name in ("s4", "s5", "s6")
         return evolve(config, bootstrap_expect=3, join=seeds) if is_new else config
 
-    async with open_cluster(FEATURE, clients=2, configure=configure) as cluster:
+    async with open_cluster(Tickets, clients=2, configure=configure) as cluster:
         seeds.append(cluster.nodes["c1"].address)
         await trio.sleep(5)
         for name in ("s1", "s2", "s3"):
@@ -75,7 +62,9 @@ async def test_new_servers_found_no_cluster_while_the_old_ones_are_down(autojump
         await trio.sleep(10)
 
         assert [] == cluster.servers
-        assert "waits for the servers of this cluster" in await cluster.nodes["s4"].ask(Ready())
+        assert "waits for the servers of this cluster" in await cluster.nodes["s4"].call(
+            AgentStatus.ready
+        )
 
 
 @pytest.mark.long
@@ -91,7 +80,7 @@ async def test_a_first_start_survives_a_server_that_returns_empty(agents, eventu
     again = await agents.start_server(name, join=[first.address], **settings)
 
     async def is_well() -> bool:
-        return not await again.ask(Ready())
+        return not await again.call(AgentStatus.ready)
 
     await eventually(is_well)
     assert sorted(["s1", "s3", name]) == await voters_of(first)
@@ -100,7 +89,7 @@ async def test_a_first_start_survives_a_server_that_returns_empty(agents, eventu
 @pytest.mark.long
 async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_clock):
     """It began with one server. Two voters never count as safe to stop one."""
-    async with open_cluster(FEATURE, servers=1, clients=0) as cluster:
+    async with open_cluster(Tickets, servers=1, clients=0) as cluster:
         first = cluster.nodes["s1"]
         await cluster.start("s2")
         await cluster.start("s3")
@@ -108,7 +97,7 @@ async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_c
         await cluster.crash("s3")
         await trio.sleep(20)
         assert ["s1", "s2", "s3"] == await voters_of(first)
-        assert not (await first.ask(Health())).healthy
+        assert not (await first.call(Operator.health)).healthy
 
         await cluster.start("s4")
         await trio.sleep(20)
@@ -116,15 +105,15 @@ async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_c
 
         await cluster.crash("s4")
         await trio.sleep(20)
-        await first.ask(ForceLeave("s4"))
+        await first.call(Membership.force_leave, "s4")
         await trio.sleep(5)
-        report = await first.ask(Health())
+        report = await first.call(Operator.health)
         assert (0, 1) == (report.failure_tolerance, report.tolerance_expected)
 
 
 async def test_a_dead_voter_is_given_up_after_gossip_has_forgotten_it(autojump_clock):
     """All others have restarted since its failure."""
-    async with open_cluster(FEATURE, clients=0) as cluster:
+    async with open_cluster(Tickets, clients=0) as cluster:
         await trio.sleep(5)
         for name in ("s1", "s2", "s3"):
             await cluster.crash(name)
@@ -133,18 +122,18 @@ async def test_a_dead_voter_is_given_up_after_gossip_has_forgotten_it(autojump_c
         await cluster.leader()
 
         with pytest.raises(ValueError, match="use `catalog operator remove s3`"):
-            await first.ask(ForceLeave("s3"))
-        await first.ask(RemovePeer("s3"))
+            await first.call(Membership.force_leave, "s3")
+        await first.call(Operator.remove_peer, "s3")
         assert ["s1", "s2"] == await voters_of(first)
 
 
 async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_clock):
     """The number of its founders does not matter."""
-    async with open_cluster(FEATURE, servers=5, clients=0) as cluster:
+    async with open_cluster(Tickets, servers=5, clients=0) as cluster:
         for name in ("s4", "s5"):
             await cluster.nodes[name].leave()
         await trio.sleep(5)
-        report = await cluster.nodes["s1"].ask(Health())
+        report = await cluster.nodes["s1"].call(Operator.health)
 
         assert (True, 1, 1) == (report.healthy, report.failure_tolerance, report.tolerance_expected)
 
@@ -152,7 +141,7 @@ async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_c
 @pytest.mark.parametrize("rank", range(3))
 async def test_a_majority_leaves_at_the_same_moment(autojump_clock, rank):
     """The server that stays goes on alone, whichever of them leads."""
-    async with open_cluster(FEATURE, clients=0) as cluster:
+    async with open_cluster(Tickets, clients=0) as cluster:
         leaving = [cluster.nodes[name] for name in ("s1", "s2", "s3")]
         staying = leaving.pop(rank)
         await trio.sleep(5)
@@ -167,26 +156,26 @@ async def test_a_majority_leaves_at_the_same_moment(autojump_clock, rank):
 @pytest.mark.long
 async def test_a_new_server_is_ready_only_when_it_votes(autojump_clock):
     """It answers reads long before that."""
-    async with open_cluster(FEATURE, clients=0) as cluster:
+    async with open_cluster(Tickets, clients=0) as cluster:
         node = await cluster.start("s4")
         await trio.sleep(5)
         assert "s4" not in await voters_of(node)
-        assert "its vote does not count yet" == await node.ask(Ready())
+        assert "its vote does not count yet" == await node.call(AgentStatus.ready)
         await trio.sleep(15)
 
         assert "s4" in await voters_of(node)
-        assert "" == await node.ask(Ready())
+        assert "" == await node.call(AgentStatus.ready)
 
 
 @pytest.mark.long
 async def test_a_new_server_of_the_largest_cluster_is_ready_only_when_it_votes(autojump_clock):
     """It is to take the place of a lost voter."""
-    async with open_cluster(FEATURE, servers=SERVERS_MAX, clients=0) as cluster:
+    async with open_cluster(Tickets, servers=SERVERS_MAX, clients=0) as cluster:
         await cluster.crash("s1")
         node = await cluster.start("s10")
         await trio.sleep(7)
 
-        assert "its vote does not count yet" == await node.ask(Ready())
+        assert "its vote does not count yet" == await node.call(AgentStatus.ready)
 
 
 async def test_a_dead_server_is_not_healthy_because_its_address_answers(autojump_clock):
@@ -195,7 +184,7 @@ async def test_a_dead_server_is_not_healthy_because_its_address_answers(autojump
     def configure(config):
         return evolve(config, gossip=rumor.Config.wan())
 
-    async with open_cluster(FEATURE, configure=configure) as cluster:
+    async with open_cluster(Tickets, configure=configure) as cluster:
         dead, heir = await cluster.start("s4"), cluster.nodes["c1"]
         await trio.sleep(5)
         await cluster.crash("s4")
@@ -204,7 +193,7 @@ async def test_a_dead_server_is_not_healthy_because_its_address_answers(autojump
         await trio.sleep(12)
 
         leader = await cluster.leader()
-        report = await leader.ask(Health())
+        report = await leader.call(Operator.health)
         assert "c1 has its address now" == report.servers[3].problem
         assert ["s1", "s2", "s3"] == await voters_of(leader)
 
@@ -219,7 +208,7 @@ async def test_the_next_server_can_stop_once_a_wiped_one_is_ready(agents, eventu
     again = await agents.start_server("s3", join=[servers["s1"].address])
 
     async def is_ready() -> bool:
-        return not await again.ask(Ready())
+        return not await again.call(AgentStatus.ready)
 
     await eventually(is_ready)
     await agents.crash("s2")
@@ -234,32 +223,32 @@ async def test_busy_and_idle_servers_are_healthy(autojump_clock, raft):
 
     async def write(node):
         while True:
-            await node.do(Touch())
+            await node.do(Tickets.touch)
 
     def configure(config):
         return evolve(config, raft=raft)
 
-    async with open_cluster(FEATURE, clients=0, configure=configure) as cluster:
+    async with open_cluster(Tickets, clients=0, configure=configure) as cluster:
         await trio.sleep(3)
         leader = await cluster.leader()
         for _ in range(10):
             await trio.sleep(0.13)
-            assert (await leader.ask(Health())).healthy
+            assert (await leader.call(Operator.health)).healthy
         async with trio.open_nursery() as nursery:
             for _ in range(400):
                 nursery.start_soon(write, leader)
             for _ in range(5):
                 await trio.sleep(0.0031)
-                assert (await leader.ask(Health())).healthy
+                assert (await leader.call(Operator.health)).healthy
             nursery.cancel_scope.cancel()
 
 
 @pytest.mark.long
 async def test_servers_that_all_differ_take_the_state_that_an_operator_chooses(agents, eventually):
     """No state has a majority. Each server saves its own first."""
-    agents.features = [FEATURE]
+    agents.registry_type = Tickets
     servers = await agents.start_three()
-    await servers["s1"].do(Issue())
+    await servers["s1"].do(Tickets.issue)
 
     async def are_backed_up() -> bool:
         return 3 == len({path.parent for path in agents.directory.glob("*/raft/before-*.backup")})
@@ -267,7 +256,7 @@ async def test_servers_that_all_differ_take_the_state_that_an_operator_chooses(a
     async def are_repaired() -> bool:
         found = [one.server.statistics() for one in servers.values()]
         repaired = [one.id for one in found if one.last_difference.outvoted and not one.difference]
-        return repaired == ["s1", "s3"] and (await servers["s1"].ask(Health())).healthy
+        return repaired == ["s1", "s3"] and (await servers["s1"].call(Operator.health)).healthy
 
     await eventually(are_backed_up)
     accept(agents.directory / "s2" / "raft")

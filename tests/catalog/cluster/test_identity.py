@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from math import inf
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,18 +16,26 @@ import catalog
 import rumor
 from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Unavailable
-from catalog.members import Info
-from catalog.port.sockets import open_network
+from catalog.cluster.sockets import open_network
 from catalog.config.autopilot import AutopilotConfig
-from catalog.operator import Health, JoinGossip, Peers, Ready
-from catalog.port.connections import open_connections
+from catalog.operator import AgentStatus, Membership, Operator
+from catalog.port.connections import Connections
+from catalog.port.handshake import Handshake, Hello
 from catalog.port.identity import ClusterIdentity
-from catalog.port.serving import Greeting
+from catalog.port.network import REGISTRY
 from quorum.cli.app import main
 from quorumkit.addresses import parse_address
+from quorumkit.nursery import background_tasks
 
 QUICK = AutopilotConfig(interval=0.1, stable_seconds=0.1)
 SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
+
+
+@asynccontextmanager
+async def open_connections(name):
+    """Call as an agent with this name, or without one as a client."""
+    async with background_tasks() as nursery:
+        yield Connections(nursery, Handshake("", name))
 
 
 @pytest.mark.parametrize(
@@ -59,6 +68,7 @@ async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, 
     async with catalog.connect(first.address, hold=0.5) as client:
         if is_early:
             await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
+            await first.wait_leader()
         await client.put("key", b"ours")
         await agents.crash("s2")
         await agents.crash("s1")
@@ -74,13 +84,13 @@ async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, mo
     """It has sent its last request before there was one."""
     monkeypatch.setattr("catalog.client.remote.WATCH_SECONDS", inf)
     first = await agents.start("s1", server=True, bootstrap_expect=2)
-    async with catalog.connect_node(first.address) as client:
+    async with catalog.connect(first.address) as client:
         await client.members()
         await trio.sleep(0.2)  # its own first requests are answered
         await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
 
         async def has_learned() -> bool:
-            return bool(client.identity.id)
+            return bool(client._access.identity.id)
 
         await eventually(has_learned)
 
@@ -98,17 +108,19 @@ async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypa
     """The greeting without an ID and the one with it arrive together."""
     server = await agents.start("s1", **SOLE)
     await server.put("key", b"value")
-    send = Greeting.send
+    hello = Handshake.hello
 
-    def send_both(greeting):
-        if greeting._told is None:
-            greeting._channel.put(greeting._hello)
-        send(greeting)
+    def both(handshake, *purpose):
+        early = Hello(handshake.cluster, handshake.name).to_frame().to_bytes()
+        frame = hello(handshake, *purpose)
+        return (
+            SimpleNamespace(to_bytes=lambda: early + frame.to_bytes()) if handshake.name else frame
+        )
 
-    monkeypatch.setattr(Greeting, "send", send_both)
-    async with catalog.connect_node(server.address) as client:
+    monkeypatch.setattr(Handshake, "hello", both)
+    async with catalog.connect(server.address) as client:
         await client.members()
-        assert server.node.agents.identity.id == client.identity.id
+        assert server.node.agents.identity.id == client._access.identity.id
 
 
 async def test_an_agent_that_has_used_a_cluster_knows_its_id(agents):
@@ -116,10 +128,10 @@ async def test_an_agent_that_has_used_a_cluster_knows_its_id(agents):
     server = await agents.start("s1", **SOLE)
     await server.put("key", b"value")
     address = parse_address(server.address)
-    async with open_connections(cluster="", name="c") as connections:
-        await connections.call(address, Info(), timeout=40)
+    async with open_connections("c") as connections:
+        await connections.call(address, AgentStatus.info)
         assert "" == connections.identity.id
-        await connections.call(address, Peers(), timeout=40)
+        await (await connections.open_stream(address, REGISTRY)).aclose()
         assert server.node.agents.identity.id == connections.identity.id
 
 
@@ -128,10 +140,10 @@ async def test_an_agent_that_has_used_a_recovered_cluster_knows_its_id(agents):
     server = await agents.start("s1", **SOLE)
     await server.put("key", b"value")
     identity = server.node.agents.identity
-    async with open_connections(cluster="", name="c") as connections:
+    async with open_connections("c") as connections:
         connections.identity.learn(identity.id)
         identity.id += "-5"
-        await connections.call(parse_address(server.address), Info(), timeout=40)
+        await connections.call(parse_address(server.address), AgentStatus.info)
         assert identity.id == connections.identity.id
 
 
@@ -142,7 +154,7 @@ async def test_only_an_agent_tells_of_a_recovery_by_its_call(agents, name):
     await server.put("key", b"value")
     identity = server.node.agents.identity
     recovered = f"{identity.id}-5"
-    async with open_connections(cluster="", name=name) as connections:
+    async with open_connections(name) as connections:
         connections.identity.learn(recovered)
         with suppress(Unavailable):
             await connections.reach([parse_address(server.address)])
@@ -166,7 +178,7 @@ async def test_two_clusters_cannot_be_joined(agents):
     await two.put("owner", b"s2")
 
     with pytest.raises(Unavailable, match="belongs to the cluster with ID"):
-        await one.ask(JoinGossip((two.address,)))
+        await one.call(Membership.join_gossip, (two.address,))
     assert (1, 1) == (len(await one.members()), len(await two.members()))
 
 
@@ -235,7 +247,7 @@ async def test_a_wiped_server_without_seeds_is_found_as_the_seed_of_the_others(a
     first = await agents.start_server("s1", bind=address, bootstrap_expect=3)
 
     async def is_ready() -> bool:
-        return not await first.ask(Ready())
+        return not await first.call(AgentStatus.ready)
 
     await eventually(is_ready)
 
@@ -274,7 +286,7 @@ async def test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor(
         await trio.sleep(3)
 
     async def is_ready() -> bool:
-        return not await new.ask(Ready())
+        return not await new.call(AgentStatus.ready)
 
     await eventually(is_ready)
     assert b"ours" == (await new.get("owner")).value
@@ -294,13 +306,13 @@ async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eve
     old = [await agents.start_server(name, join=[survivor.address]) for name in ("s1", "s2")]
 
     async def are_reported() -> bool:
-        return bool((await survivor.ask(Health())).conflicting == ("s1", "s2"))
+        return bool((await survivor.call(Operator.health)).conflicting == ("s1", "s2"))
 
     await eventually(are_reported)
     for server in old:
 
         async def has_stopped(server=server) -> bool:
-            return "was recovered" in await server.ask(Ready())
+            return "was recovered" in await server.call(AgentStatus.ready)
 
         await eventually(has_stopped)
         assert b"after" == (await server.get("key")).value
@@ -347,7 +359,7 @@ async def test_an_admitted_server_without_data_follows_a_recovery(agents, eventu
     await agents.start_server("s1", bind=first.address, join=[second.address], autopilot=QUICK)
 
     async def is_ready() -> bool:
-        return not await second.ask(Ready())
+        return not await second.call(AgentStatus.ready)
 
     await eventually(is_ready)
 
@@ -364,7 +376,7 @@ async def test_a_wiped_first_server_rejoins_after_all_others_have_restarted(agen
         await agents.start_server(name, bind=addresses[name], join=[first.address])
 
     async def all_vote() -> bool:
-        return bool((await first.ask(Health())).failure_tolerance == 1)
+        return bool((await first.call(Operator.health)).failure_tolerance == 1)
 
     await eventually(all_vote)
     for name in addresses:
@@ -397,7 +409,7 @@ async def test_a_founder_without_the_setting_waits_while_all_others_are_down(
     first = await agents.start_server("s1", bind=first.address, join=[first.address])
     await trio.sleep(2)  # a sole founder would have stopped to listen for calls
 
-    assert "waits for a cluster to join" in await first.ask(Ready())
+    assert "waits for a cluster to join" in await first.call(AgentStatus.ready)
 
 
 @pytest.mark.long
@@ -411,7 +423,7 @@ async def test_a_server_without_its_journal_waits_until_one_is_restored(agents, 
     journal, backup = agents.directory / "s1/raft", tmp_path / "backup"
     shutil.move(journal, backup)
     first = await agents.start_server("s1", bootstrap_expect=1)
-    assert "restore a backup" in await first.ask(Ready())
+    assert "restore a backup" in await first.call(AgentStatus.ready)
 
     await agents.crash("s1")
     shutil.move(backup, journal)

@@ -48,6 +48,6 @@ async def test_an_agent_at_the_ipv6_wildcard_accepts_ipv4(agents):
         trio.socket.socket(trio.socket.AF_INET6).close()
     except OSError:
         pytest.skip("this machine has no IPv6")
-    first = await agents.start("a", bind="[::]:0", advertise="127.0.0.1:0")
+    first = await agents.start("a", bind="[::]:0", advertise="127.0.0.1:0", insecure=True)
     second = await agents.start("b", join=[first.address])
     assert 2 == len(await second.members())

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from catalog import Service, Unavailable
-from catalog.members import ChangeKeyring, KeyAction
+from catalog.operator import KeyAction, Membership
 
 pytestmark = pytest.mark.long
 
@@ -21,15 +21,15 @@ async def test_a_rotation_names_the_agents_that_have_not_reconnected(agents, cap
     home = agents.directory / "c1"
     client = await agents.start("c1", join=[server.address], encrypt=OLD_TEXT, data_dir=home)
     await client.register(Service("web"))
-    await server.ask(ChangeKeyring(KeyAction.ROTATE, bytes(range(1, 33))))
+    await server.call(Membership.change_keys, KeyAction.ROTATE, bytes(range(1, 33)))
     await agents.crash("c1")
     await agents.crash("s1")
     server = await agents.start_server("s1", encrypt=OLD_TEXT)
     assert "s1: encrypt is an old key" in caplog.text
 
     with pytest.raises(Unavailable, match="gossip does not reach c1"):
-        await server.ask(ChangeKeyring(KeyAction.ROTATE, NEW))
-    await server.ask(ChangeKeyring(KeyAction.ROTATE, NEW, force=True))
+        await server.call(Membership.change_keys, KeyAction.ROTATE, NEW)
+    await server.call(Membership.change_keys, KeyAction.ROTATE, NEW, force=True)
 
     caplog.clear()
     async with agents.open("c1", join=[server.address], encrypt=OLD_TEXT, data_dir=home):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.members import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
+from catalog.members import Member, MemberHealth, Role
 from catalog.node.reconcile import node_of
 from catalog.registry.services.values import Node
 
@@ -17,7 +17,7 @@ from catalog.registry.services.values import Node
         AgentMetadata(Role.CLIENT, "dc1"),
         AgentMetadata(Role.CLIENT, "dc1", {"role": "db", "+": ""}, cluster_id="5d41402abc4b2a76"),
         AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"}, 3, "5d41402abc4b2a76", "digest", True),
-        AgentMetadata(Role.SERVER, "dc1", features={"kv": 1, "services": 12}),
+        AgentMetadata(Role.SERVER, "dc1", kind="object"),
     ],
 )
 def test_metadata_round_trips(metadata):
@@ -32,7 +32,6 @@ def test_metadata_round_trips(metadata):
         {"role": "server"},
         {"role": "king", "dc": "d"},
         {"role": "server", "dc": "d", "expect": "x"},
-        {"role": "server", "dc": "d", "has": "kv:x"},
     ],
 )
 def test_foreign_metadata_is_refused(meta):

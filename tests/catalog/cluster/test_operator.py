@@ -1,4 +1,4 @@
-"""Tests of session expiry, and of saving and restoring snapshots, in a cluster."""
+"""Sessions expire in a cluster, whose leader changes."""
 
 from __future__ import annotations
 
@@ -6,18 +6,17 @@ import pytest
 import trio
 
 from catalog import Service
-from catalog.cluster.operator import TransferLeadership
-from catalog.features.kv.commands import Acquire
-from catalog.features.sessions.table import CreateSession, RenewSession
+from catalog.operator import Operator
+from catalog.registry.keys.part import Keys
+from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import SessionRecord
-from catalog.store.write import Write
 
 
 async def held(agent, *, ttl):
     """Create a session that holds the key `lock`; return its id."""
     session = SessionRecord("s", agent.name, ttl=ttl, lock_delay=0.0, node_checks=())
-    assert (await agent.ask(Write(CreateSession(session)))).ok
-    assert (await agent.ask(Write(Acquire("lock", b"", session=session.id)))).ok
+    await agent.do(Sessions.create, session)
+    await agent.do(Keys.acquire, "lock", b"", session.id)
     return session.id
 
 
@@ -38,10 +37,12 @@ async def test_a_session_ends_without_renewals(agents, eventually):
     session = await held(client, ttl=0.6)
     for _ in range(3):
         await trio.sleep(0.3)
-        assert await client.ask(RenewSession(session)) is not None
-    await client.ask(TransferLeadership(next(name for name in servers if name != leader)))
+        assert await client.do(Sessions.renew, session) is not None
+    await client.call(
+        Operator.transfer_leadership, next(name for name in servers if name != leader)
+    )
     renewed = trio.current_time()
-    assert await client.ask(RenewSession(session)) is not None
+    assert await client.do(Sessions.renew, session) is not None
     assert session == await holder(client)
 
     async def is_released() -> bool:
@@ -49,7 +50,7 @@ async def test_a_session_ends_without_renewals(agents, eventually):
 
     await eventually(is_released)
     assert trio.current_time() - renewed >= 0.6
-    assert await client.ask(RenewSession(session)) is None
+    assert await client.do(Sessions.renew, session) is None
 
 
 async def test_a_session_without_ttl_lasts(agents):
@@ -58,5 +59,5 @@ async def test_a_session_without_ttl_lasts(agents):
     await agent.register(Service("web"))
     session = await held(agent, ttl=None)
 
-    assert session == (await agent.ask(RenewSession(session))).id
-    assert await agent.ask(RenewSession("nobody")) is None
+    assert session == (await agent.do(Sessions.renew, session)).id
+    assert await agent.do(Sessions.renew, "nobody") is None

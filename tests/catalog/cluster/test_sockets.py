@@ -7,7 +7,7 @@ import trio
 
 import quorum
 from catalog import AgentConfig
-from catalog.port.sockets import open_network
+from catalog.cluster.sockets import open_network
 from quorum.net.tcp import MAGIC
 from tests.catalog.test_replicated import free_address
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.members import MemberHealth, Role
-from catalog.wan.bridge import Steps, bridge
+from catalog.wan.pool import Steps, bridge
 from catalog.wan.view import WanMember
 
 ALIVE, SUSPECT = MemberHealth.ALIVE, MemberHealth.SUSPECT

@@ -12,13 +12,15 @@ import trio
 
 import rumor
 from catalog import Agent, AgentConfig, NoPath, Service, StartError, Unavailable, View, connect
-from catalog.members import ChangeKeyring, JoinGossip, KeyAction
 from catalog.errors import NoServers
-from catalog.extend import MemberHealth
+from catalog.members import MemberHealth
 from catalog.node.reconcile import SERVERS
-from catalog.port.connections import open_connections
+from catalog.operator import KeyAction, Membership, Wan
+from catalog.port.connections import Connections
+from catalog.port.handshake import Handshake
+from catalog.registry.keys.part import Keys
 from catalog.wan.pool import WAN_MEMBERS
-from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
+from quorumkit.secret import new_secret
 from rumor.snapshot import MAGIC, Snapshot, pack, read
 
 LOCAL = rumor.Config.local()
@@ -38,7 +40,7 @@ def settings(datacenter: str, *others: Agent, **more: Any) -> dict[str, Any]:
 
 async def healths(agent: Agent) -> dict[str, MemberHealth]:
     """The servers of all data centres, as an agent sees them."""
-    found = await agent.ask(Datacenters())
+    found = await agent.call(Wan.datacenters)
     return {one.member.name: one.member.health for there in found for one in there.servers}
 
 
@@ -103,12 +105,47 @@ async def test_each_data_centre_has_its_own_catalog_and_is_reachable(agents, pai
     assert ["c1", "s1"] == [member.name for member in await one.members()]
 
 
+@pytest.mark.long
+async def test_a_data_centre_is_used_although_its_leader_has_no_wan_port(agents, until):
+    """Each hop has TLS. After ten writes a client tries to move to the leader."""
+    secret = {"secret": new_secret()}
+    one = await agents.start_server("s1", bootstrap_expect=1, **settings("a", **secret))
+    leader = await agents.start_server("t1", bootstrap_expect=1, datacenter="b", **secret)
+    door = await agents.start_server("t2", join=[leader.address], **settings("b", one, **secret))
+    await until(one, s1_a=ALIVE, t2_b=ALIVE)
+    await door.wait_leader()
+
+    async with connect(one.address, **secret) as user:
+        for catalog in (one, user):
+            there, keys = catalog.at("b"), catalog.at("b").watch(Keys.get, "k")
+            await anext(keys)
+            for number in range(15):
+                index = await there.put("k", b"%d" % number)
+            with trio.fail_after(40):
+                while (await anext(keys)).index < index:
+                    pass
+    assert b"14" == (await leader.get("k")).value
+
+
+@pytest.mark.long
+async def test_calls_do_not_keep_waiting_for_a_data_centre_that_is_down(pair, until, crash):
+    """Only the first one finds that out by its timeout."""
+    one, _ = pair
+    await one.at("b").put("k", b"v")
+    await crash("s2")
+    await until(one, s1_a=ALIVE, s2_b=FAILED)
+    with pytest.raises(NoPath, match="all of them have failed"):
+        await one.at("b").get("k")
+    with pytest.raises(NoPath, match="all of them have failed"):
+        await one.node.servers.routes("b").handle()
+
+
 async def test_one_address_joins_all_servers_of_both(agents, until):
     """Later servers join too. A server that leaves its data centre leaves the pool."""
     first = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
     await agents.start_server("s2", join=[first.address], **settings("a"))
     far = await agents.start_server("t1", bootstrap_expect=1, **settings("b"))
-    assert 1 == await far.ask(JoinWan((first.address_wan or "",)))
+    assert 1 == await far.call(Wan.join, (first.address_wan or "",))
     await until(far, s1_a=ALIVE, s2_a=ALIVE, t1_b=ALIVE)
     late = await agents.start_server("s3", join=[first.address], **settings("a"))
     await until(far, s1_a=ALIVE, s2_a=ALIVE, s3_a=ALIVE, t1_b=ALIVE)
@@ -143,7 +180,7 @@ async def test_a_data_centre_that_is_down_still_exists_after_a_restart(agents):
     (agents.directory / "s1" / WAN_MEMBERS).write_bytes(MAGIC + pack(saved.compact()))
     agent = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
     assert {"s1.a": ALIVE, "s2.b": FAILED} == await healths(agent)
-    await agent.ask(ForceLeaveWan("s2.b"))
+    await agent.call(Wan.force_leave, "s2.b")
     assert {"s1.a": ALIVE} == await healths(agent)
 
 
@@ -172,10 +209,10 @@ async def test_a_failed_server_is_dismissed_by_name(pair, until, crash):
     """Then it counts as one that has left; a living one does not."""
     one, _ = pair
     with pytest.raises(ValueError, match=r"failed member 's2\.b'"):
-        await one.ask(ForceLeaveWan("s2.b"))
+        await one.call(Wan.force_leave, "s2.b")
     await crash("s2")
     await until(one, s1_a=ALIVE, s2_b=FAILED)
-    await one.ask(ForceLeaveWan("s2.b"))
+    await one.call(Wan.force_leave, "s2.b")
 
     assert {"s1.a": ALIVE, "s2.b": LEFT} == await healths(one)
     with pytest.raises(NoPath, match="no data centre 'b' is known, only a"):
@@ -211,7 +248,7 @@ async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
         async with agents.open("c1", datacenter="b", join=[one.address], retry_join=30.0):
             pass
     with pytest.raises(Unavailable, match=r"cluster with ID .* join by retry_join_wan"):
-        await two.ask(JoinGossip((one.address,)))
+        await two.call(Membership.join_gossip, (one.address,))
 
     assert ["s2"] == [member.name for member in await two.members()]
 
@@ -247,7 +284,7 @@ async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
     one = await agents.start_server("s1", bootstrap_expect=1, **settings("a", encrypt_wan=old))
     two = await agents.start_server("s2", bootstrap_expect=1, **settings("b", one, encrypt_wan=old))
     await until(one, s1_a=ALIVE, s2_b=ALIVE)
-    report = await two.ask(ChangeKeyring(KeyAction.ROTATE, base64.b64decode(new), wan=True))
+    report = await two.call(Wan.change_keys, KeyAction.ROTATE, base64.b64decode(new))
     assert (2, 1) == (report.members, len(report.keys))
     await crash("s2")
     await until(one, s1_a=ALIVE, s2_b=FAILED)
@@ -255,7 +292,7 @@ async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
     await until(one, s1_a=ALIVE, s2_b=ALIVE)
 
     with pytest.raises(ValueError, match="no keyring"):
-        await one.ask(ChangeKeyring())
+        await one.call(Membership.change_keys)
 
 
 @pytest.mark.usefixtures("loopback_addresses")
@@ -271,11 +308,8 @@ async def test_wan_traffic_leaves_from_the_wan_address(agents):
                 assert "127.0.1.1" == stream.socket.getpeername()[0]
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.2.1")
     address = listener.socket.getsockname()
-    async with (
-        listener,
-        open_connections(cluster="", name="", source="127.0.1.1") as connections,
-        trio.open_nursery() as nursery,
-    ):
+    async with listener, trio.open_nursery() as nursery:
+        connections = Connections(nursery, Handshake("", ""), source="127.0.1.1")
         nursery.start_soon(connections.reach, [address])
         async with await listener.accept() as stream:
             assert "127.0.1.1" == stream.socket.getpeername()[0]

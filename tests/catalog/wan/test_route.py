@@ -3,30 +3,29 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 from attrs import define, field
+from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
+from catalog import AgentConfig
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
+from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers, Overloaded
 from catalog.members import MemberHealth, Role
-from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers
-from catalog.features.kv.commands import PutKey
-from catalog.features.kv.queries import Get
-from catalog.features.local.requests import Register
-from catalog.registry.services.values import Service
-from catalog.rpc.dispatch import Dispatcher
+from catalog.needs import UNRESTRICTED
+from catalog.operator import AgentStatus, Membership, Operator, Wan
+from catalog.port.connections import NO_SERVER, Connections
 from catalog.port.errors import ConnectionLost, Unreachable
-from catalog.store.write import Write
-from catalog.wan.requests import Datacenters
-from catalog.wan.route import DirectWanRoute, IndirectWanRoute
+from catalog.port.offers import call_of
 from catalog.wan.view import WanMember, WanView
 
 ALIVE, FAILED = MemberHealth.ALIVE, MemberHealth.FAILED
-READ = Get("k", datacenter="b")
-WRITE = Write(PutKey("k", b"v"), datacenter="b")
-NEAR, FAR = ("near.b", 1), ("far.b", 1)
+CONFIG = AgentConfig("here", datacenter="a", hold=7.0)
+READ = call_of(AgentStatus.info, (), {}, datacenter="b")
+WRITE = call_of(Operator.remove_peer, ("s",), {}, datacenter="b")
 
 
 @define
@@ -45,14 +44,27 @@ class Script:
         ]
         return WanView("a", seen)
 
-    def in_doubt(self, _address) -> bool:
-        return False
+    _random = Random(1)
+    _nursery = SimpleNamespace(cancel_scope=trio.CancelScope())
+    send_to_any = Connections.send_to_any
+
+    @property
+    def network(self):
+        return SimpleNamespace(connections=self)
 
     async def reach(self, addresses):
-        return addresses[0]
+        errors = [self.answers.get(host) for host, _ in addresses]
+        for address, error in zip(addresses, errors, strict=True):
+            if not isinstance(error, Unreachable):
+                return address
+        if not addresses:
+            raise Unreachable(NO_SERVER)
+        return await self.send(addresses[0])
 
-    async def fetch(self, address, request, *, no_forward=False, timeout):
-        assert not no_forward
+    async def open_stream(self, address, _purpose, _detail):
+        return await self.send(address)
+
+    async def send(self, address, _call=None):
         await trio.sleep(0.001)
         self.asked.append(address[0])
         answer = self.answers.get(address[0], "yes")
@@ -61,29 +73,27 @@ class Script:
         return answer
 
 
-def wan_route(script) -> DirectWanRoute:
+def wan_route(script) -> Wan:
     """Return the WAN route of a server in data centre a."""
-    return DirectWanRoute(script, script, hold=7.0, random=Random(1))
+    return Wan(CONFIG, script, script, script, Random(1))
 
 
 async def test_the_nearest_server_is_asked_and_the_next_one_if_it_is_gone(autojump_clock):
-    """One that has answered stays in use."""
+    """The caller sees no error."""
     script = Script()
     way = wan_route(script)
     assert "yes" == await way.ask(READ)
     script.answers["near.b"] = Unreachable("gone")
     assert "yes" == await way.ask(READ)
-    del script.answers["near.b"]
-    assert "yes" == await way.ask(READ)
 
-    assert ["near.b", "near.b", "far.b", "far.b"] == script.asked
+    assert ["near.b", "far.b"] == script.asked
 
 
 async def test_an_unknown_data_centre_is_an_error_at_once(autojump_clock):
     """It names those that are known."""
     begun = trio.current_time()
     with pytest.raises(NoPath, match="no data centre 'nowhere' is known, only a, b: correct"):
-        await wan_route(Script()).ask(Get("k", datacenter="nowhere"))
+        await wan_route(Script()).ask(call_of(AgentStatus.info, (), {}, datacenter="nowhere"))
 
     assert begun == trio.current_time()
 
@@ -135,10 +145,10 @@ async def test_a_server_without_a_leader_is_the_last_to_be_asked_again(autojump_
 async def test_agent_local_requests_are_refused(autojump_clock):
     """No request is sent."""
     script = Script()
-    request = Register(Service("web"), datacenter="b")
+    request = call_of(Membership.force_leave, ("s",), {}, datacenter="b")
     for way in (wan_route(script), neighbours(script, agent("s"))):
-        with pytest.raises(ValueError, match="Register concerns one agent"):
-            await Dispatcher("a", {}, servers=way, wan=way).answer(request)
+        with pytest.raises(ValueError, match="force_leave concerns one agent"):
+            await way.ask(request)
 
     assert [] == script.asked
 
@@ -148,10 +158,10 @@ def agent(name, *, role=Role.SERVER, wan="10.0.0.1:8302") -> KnownAgent:
     return KnownAgent(name, (name, 8300), ALIVE, AgentMetadata(role, "a", wan=wan))
 
 
-def neighbours(script, *known) -> IndirectWanRoute:
+def neighbours(script, *known) -> Wan:
     """Return the WAN route of a client agent in data centre a."""
-    agents = {one.name: one for one in known}
-    return IndirectWanRoute(script, lambda: agents, datacenter="a", hold=7.0, random=Random(1))
+    agents: Any = SimpleNamespace(present={one.name: one for one in known})
+    return Wan(CONFIG, agents, script, None, Random(1))
 
 
 async def test_a_client_agent_asks_a_server_with_a_wan_port(autojump_clock):
@@ -170,7 +180,7 @@ async def test_a_data_centre_without_a_wan_pool_says_so(autojump_clock):
     way = neighbours(script, agent("s1", wan=""), agent("c1", role=Role.CLIENT, wan=""))
     with pytest.raises(NoPath, match="data centre 'a' is alone: none of its servers has bind_wan"):
         await way.ask(READ)
-    (only,) = await way.ask(Datacenters())
+    (only,) = await way.datacenters(UNRESTRICTED)
 
     assert [] == script.asked
     assert ("a", ["s1.a"]) == (only.name, [one.member.name for one in only.servers])
@@ -180,3 +190,44 @@ async def test_a_client_agent_that_knows_no_server_waits_for_one(autojump_clock)
     """It holds the request like any other."""
     with pytest.raises(NoServers, match="no server is known"):
         await neighbours(Script()).ask(READ)
+
+
+def test_a_call_is_not_passed_on_to_a_third_data_centre():
+    """Nor does the WAN port answer the calls that concern one agent."""
+    way = wan_route(Script())
+    way.check_arrival(call_of(AgentStatus.info, (), {}, datacenter="a"))
+    for call in (READ, call_of(Membership.force_leave, ("s",), {}, datacenter="a")):
+        with pytest.raises(ValueError, match="not forward"):
+            way.check_arrival(call)
+
+
+async def test_a_client_that_dials_again_gets_another_server(autojump_clock):
+    """The first one may be cut off from its leader."""
+    script = Script()
+    way = wan_route(script)
+    for _ in range(2):
+        await way.open_stream("b")
+
+    assert {"near.b", "far.b"} == set(script.asked)
+
+
+async def test_tunnels_are_limited_and_end_with_their_clients(autojump_clock, nursery, monkeypatch):
+    """Bytes pass in both directions."""
+    monkeypatch.setattr("catalog.wan.route.TUNNELS_MAX", 1)
+    (client, near), (far, server) = memory_stream_pair(), memory_stream_pair()
+    way = wan_route(Script({"near.b": ALIVE}, {"near.b": far}))
+
+    async def accept():
+        return near
+
+    nursery.start_soon(way.tunnel, "b", accept)
+    for source, target in ((client, server), (server, client)):
+        await source.send_all(b"bytes")
+        assert b"bytes" == await target.receive_some()
+    with pytest.raises(Overloaded, match="1 clients of other data centres"):
+        await way.tunnel("b", accept)
+
+    await client.aclose()
+    assert b"" == await server.receive_some()
+    await wait_all_tasks_blocked()
+    await way.tunnel("b", accept)

@@ -1,26 +1,70 @@
-"""The registry of the agent: the library's standard features, and three of its own."""
+"""The registry of the agent: the library's standard parts, and what the agent adds to them."""
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager
-from typing import Final
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+
+from attrs import Factory, define
 
 import rumor
-from catalog import Agent, AgentConfig, Feature, open_catalog
-from catalog.node.running import Reloader
-from catalog_agent.features.events import EVENTS
-from catalog_agent.features.history import HISTORY
-from catalog_agent.features.queries import QUERIES
+from catalog import Agent, AgentConfig, Registry, RunningNode, open_catalog
+from catalog.agent import LeaderWork
+from catalog.node.control import Reloader
+from catalog_agent.features.events import UserEvents
+from catalog_agent.features.history import History, Overviews
+from catalog_agent.features.history.leader import record_leaders
+from catalog_agent.features.history.problems import ProblemReports
+from catalog_agent.features.queries import Queries, QueryExecution
+from catalog_agent.features.restores import Restores, follow_restores
 
-FEATURES: Final = (EVENTS, QUERIES, HISTORY)
-"""The features that `catalog agent` runs in addition to `catalog.STANDARD`."""
+
+@define
+class AgentRegistry(Registry):
+    """The replicated class of `catalog agent`. Derive from it to add tables of your own."""
+
+    queries: Queries = Factory(Queries)
+    history: History = Factory(History)
+    restores: Restores = Factory(Restores)
 
 
-def open_agent(
+@asynccontextmanager
+async def open_agent(
     config: AgentConfig,
-    *features: Feature,
+    registry: AgentRegistry | None = None,
+    *,
+    on_leader: Iterable[LeaderWork] = (),
     discover: rumor.Discovery | None = None,
     reload: Reloader | None = None,
-) -> AbstractAsyncContextManager[Agent]:
-    """Run `catalog.open_catalog` with the agent's `FEATURES`, and with any further ones."""
-    return open_catalog(config, *FEATURES, *features, discover=discover, reload=reload)
+) -> AsyncIterator[Agent]:
+    """Run `catalog.open_catalog` with an `AgentRegistry`, and `equip` the agent."""
+    registry = AgentRegistry() if registry is None else registry
+    async with open_catalog(
+        config, registry, on_leader=on_leader, discover=discover, reload=reload
+    ) as agent:
+        await equip(agent)
+        yield agent
+
+
+async def equip(agent: Agent) -> None:
+    """Add events, the overview and the execution of queries to an agent, and start their tasks."""
+    node, config = agent.node, agent.node.config
+    registrar, lookups = node.registrar, node.lookups
+    assert registrar is not None and lookups is not None, "the registry has services"  # noqa: PT018
+    events = UserEvents(node.gossip, lambda: registrar.local.services, node.random)
+    node.offers.add(events, Overviews(node, lookups.view), QueryExecution(node))
+    await node.nursery.start(events.run)
+    if not config.serverless:
+        reports = ProblemReports(
+            node.gossip, node.own_servers, config.data_dir, node.wall_clock(), node.certificates
+        )
+        node.on_failure.append(reports.report_failure)
+        node.nursery.start_soon(reports.run)
+    if config.server:
+        node.nursery.start_soon(_start_server_tasks, node)
+
+
+async def _start_server_tasks(node: RunningNode) -> None:
+    server = await node.wait_server()
+    server.nursery.start_soon(record_leaders, server, node.wall_clock)
+    server.nursery.start_soon(follow_restores, node, server)

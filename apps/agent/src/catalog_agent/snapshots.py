@@ -1,110 +1,83 @@
-"""Snapshot files in archives of the form that Consul's tools expect.
+"""Snapshots: backup files of `quorum`, perhaps in an archive of the form that Consul's tools expect.
 
-`catalog.cluster.backup_file` has the file itself. The HTTP interface puts it into an archive, and
-both that interface and the command restore either form.
+The HTTP interface returns the archive, and both that interface and the command restore either form.
 """
 
 from __future__ import annotations
 
 import json
+import secrets
 import tarfile
 import zlib
-from collections import defaultdict
-from collections.abc import AsyncIterator
 from hashlib import sha256
 from io import BytesIO
-from typing import Final
+from tempfile import TemporaryDirectory
+from typing import Any, Final
 
 import trio
 
-from catalog.cluster import backup_file
-from catalog.cluster.backup_file import MARK, Saved, split_head
-from catalog.errors import ProtocolError
-from catalog.client.base import Registry
-from catalog.store.snapshot import parts_by_table
+from catalog import BaseCatalog, Indeterminate, ProtocolError, Unavailable
+from catalog_agent.features.restores import CHUNK_BYTES, RESTORE_BYTES_MAX, Restores
+from quorum.backup import Backup
+from quorum.errors import StorageError
 
 GZIP_MARK: Final = b"\x1f\x8b"
 GZIP_BITS: Final = 16 + zlib.MAX_WBITS
-"""Tells `zlib` to read and write the format of gzip."""
+"""Tells `zlib` to read the format of gzip."""
 STATE_FILE: Final = "state.bin"
-"""The name of the snapshot file in an archive."""
-UNPACKED_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""Size of a compressed snapshot after decompression."""
+"""The name of the backup file in an archive."""
+COUNTED: Final = {
+    "nodes": ("services", "node_rows"),
+    "instances": ("services", "instance_rows"),
+    "keys": ("keys", "entries"),
+    "tokens": ("tokens", "token_rows"),
+}
 
 
-def count_rows(saved: Saved) -> dict[str, int]:
-    """Return the numbers of nodes, instances, keys and tokens; may raise `ProtocolError`."""
-    parts = defaultdict(list, parts_by_table(saved.image))
-    nodes = [node for part in parts["services"] for node in part]
-    return {
-        "nodes": len(nodes),
-        "instances": sum(len(node["instances"]) for node in nodes),
-        "keys": sum(map(len, parts["keys"])),
-        "tokens": sum(map(len, parts["acl-tokens"])),
+async def save(catalog: BaseCatalog) -> tuple[int, bytes]:
+    """Return the index and the content of a backup file; see `BaseCatalog.backup`."""
+    with TemporaryDirectory() as directory:  # only its owner may read it
+        path = trio.Path(directory, STATE_FILE)
+        index = await catalog.backup(str(path))
+        return index, await path.read_bytes()
+
+
+def archived(index: int, data: bytes) -> bytes:
+    """Return a backup as a gzipped tar archive, which `consul snapshot save` checks. This blocks."""
+    about = {"Version": 1, "ID": f"catalog-{index}", "Index": index, "Size": len(data)}
+    files = {"meta.json": json.dumps(about).encode(), STATE_FILE: data}
+    sums = "".join(f"{sha256(content).hexdigest()}  {name}\n" for name, content in files.items())
+    target = BytesIO()
+    with tarfile.open(fileobj=target, mode="w:gz", compresslevel=6) as archive:
+        for name, content in (files | {"SHA256SUMS": sums.encode()}).items():
+            entry = tarfile.TarInfo(name)
+            entry.size, entry.mode = len(content), 0o600
+            archive.addfile(entry, BytesIO(content))
+    return target.getvalue()
+
+
+def describe(data: bytes) -> dict[str, Any]:
+    """Return the origin of a snapshot, and the numbers of some rows; see `unpack` for errors."""
+    backup = _checked(unpack(data))
+    fields = backup.fields()
+    counts = {
+        name: len(fields[part][table]["_rows"]) if table in fields.get(part, ()) else 0
+        for name, (part, table) in COUNTED.items()
     }
+    origin = {"cluster_id": backup.cluster_id, "index": backup.index, "version": backup.version}
+    return origin | counts
 
 
-async def archived(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Yield the parts from `save` as a gzipped tar archive, which `consul snapshot save` checks."""
-    head, packer = split_head(first)[0], zlib.compressobj(wbits=GZIP_BITS)
-    index, size, digest = head["index"], len(first) + head["size"], sha256(first)
-    about = {"Version": 1, "ID": f"catalog-{index}", "Index": index, "Size": size}
-    meta = json.dumps(about).encode()
-    yield packer.compress(_tar_file("meta.json", meta) + _tar_head(STATE_FILE, size) + first)
-    async for part in rest:
-        digest.update(part)
-        yield packer.compress(part)
-    sums = f"{sha256(meta).hexdigest()}  meta.json\n{digest.hexdigest()}  {STATE_FILE}\n"
-    padding, end = bytes(-size % tarfile.BLOCKSIZE), bytes(2 * tarfile.BLOCKSIZE)
-    yield packer.compress(padding + _tar_file("SHA256SUMS", sums.encode()) + end) + packer.flush()
-
-
-def _tar_head(name: str, size: int) -> bytes:
-    entry = tarfile.TarInfo(name)
-    entry.size, entry.mode = size, 0o600
-    return entry.tobuf()
-
-
-def _tar_file(name: str, content: bytes) -> bytes:
-    return _tar_head(name, len(content)) + content + bytes(-len(content) % tarfile.BLOCKSIZE)
-
-
-def _from_archive(data: bytes) -> bytes:
-    try:
-        with tarfile.open(fileobj=BytesIO(data), mode="r:") as archive:
-            entry = archive.getmember(STATE_FILE)
-    except (tarfile.TarError, KeyError, ValueError) as error:
-        raise ProtocolError(f"this is not a snapshot of the catalog: {error}") from error
-    return data[entry.offset_data : entry.offset_data + entry.size]
-
-
-def unpack(data: bytes) -> Saved:
-    """Return the contents of a snapshot file, compressed or not.
-
-    Raises:
-        ProtocolError: it is not a snapshot of this software, or incomplete, or damaged.
-
-    """
+def unpack(data: bytes) -> bytes:
+    """Return the backup file in a snapshot; raise `ProtocolError` unless that is an intact one."""
     if data.startswith(GZIP_MARK):
-        data = _decompressed(data)
-        if not data.startswith(MARK.rstrip(b"0123456789\n")):  # of any version
-            data = _from_archive(data)
-    return backup_file.unpack(data)
+        data = _from_archive(_decompressed(data))
+    _checked(data)
+    return data
 
 
-def _decompressed(data: bytes) -> bytes:
-    unpacker = zlib.decompressobj(wbits=GZIP_BITS)
-    try:
-        found = unpacker.decompress(data, UNPACKED_BYTES_MAX)
-    except zlib.error as error:
-        raise ProtocolError(f"the snapshot cannot be decompressed: {error}") from error
-    if not unpacker.eof:
-        raise ProtocolError("the snapshot is incomplete, or too large")
-    return found
-
-
-async def restore(catalog: Registry, data: bytes) -> int:
-    """Replace the whole registry with the contents of a snapshot file; return the entry's index.
+async def restore(catalog: BaseCatalog, data: bytes) -> int:
+    """Replace the whole registry with the contents of a snapshot; return the index of that.
 
     Nothing changes before the last part has arrived: an interrupted restoration has no effect.
 
@@ -113,5 +86,40 @@ async def restore(catalog: Registry, data: bytes) -> int:
         Refused: the servers could not read it; nothing was restored.
 
     """
-    saved = await trio.to_thread.run_sync(unpack, data)
-    return await backup_file.restore(catalog.ask, saved.image)
+    packed = await trio.to_thread.run_sync(lambda: zlib.compress(unpack(data), level=1))
+    upload = secrets.token_hex(8)
+    *first, last = (packed[at : at + CHUNK_BYTES] for at in range(0, len(packed), CHUNK_BYTES))
+    try:
+        for number, chunk in enumerate(first):
+            await catalog.do(Restores.add, upload, number, chunk, is_last=False)
+    except Indeterminate as error:
+        raise Unavailable("a part of the backup was not acknowledged: begin again") from error
+    return await catalog.do(Restores.add, upload, len(first), last, is_last=True)
+
+
+def _checked(data: bytes) -> Backup:
+    try:
+        return Backup.from_bytes(data)
+    except StorageError as error:
+        raise ProtocolError(str(error)) from error
+
+
+def _from_archive(data: bytes) -> bytes:
+    """Return the backup file in an archive. Any other data may be such a file itself."""
+    try:
+        with tarfile.open(fileobj=BytesIO(data), mode="r:") as archive:
+            entry = archive.getmember(STATE_FILE)
+    except (tarfile.TarError, KeyError, ValueError):
+        return data
+    return data[entry.offset_data : entry.offset_data + entry.size]
+
+
+def _decompressed(data: bytes) -> bytes:
+    unpacker = zlib.decompressobj(wbits=GZIP_BITS)
+    try:
+        found = unpacker.decompress(data, RESTORE_BYTES_MAX)
+    except zlib.error as error:
+        raise ProtocolError(f"the snapshot cannot be decompressed: {error}") from error
+    if not unpacker.eof:
+        raise ProtocolError("the snapshot is incomplete, or too large")
+    return found

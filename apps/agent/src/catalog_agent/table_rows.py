@@ -3,9 +3,49 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from math import isfinite
 from typing import Any
+from zlib import crc32
+
+import cbor2
+import trio
+
+from catalog import BaseCatalog
+from catalog.registry.listing import Listing
+
+
+async def watch_rows(
+    catalog: BaseCatalog, name: str, field: str = "", value: str = ""
+) -> AsyncIterator[dict[str, Any]]:
+    """Yield the rows of a table by their keys, and again after each change; see `Listing.rows`."""
+    async for rows in catalog.watch(Listing.rows, name, field, value):
+        yield _decoded(rows)
+
+
+async def read_rows(  # noqa: PLR0917
+    catalog: BaseCatalog,
+    name: str,
+    field: str = "",
+    value: str = "",
+    after: int = 0,
+    wait: float = 0,
+) -> tuple[list[Any], int]:
+    """Return the rows with their checksum. Wait up to `wait` seconds while that is `after`."""
+    rows = await catalog.look(Listing.rows, name, field, value)
+    results = catalog.watch(Listing.rows, name, field, value)
+    with trio.move_on_after(wait):
+        while _checksum(rows) == after:
+            rows = await anext(results)
+    return list(_decoded(rows).values()), _checksum(rows)
+
+
+def _decoded(rows: Mapping[str, bytes]) -> dict[str, Any]:
+    return {key: for_json(cbor2.loads(row)) for key, row in rows.items()}
+
+
+def _checksum(rows: Mapping[str, bytes]) -> int:
+    return 1 + crc32(b"".join(rows.values()))
 
 
 def for_json(value: Any) -> Any:

@@ -23,7 +23,7 @@ from attrs import Factory, define, frozen
 import quorum
 from catalog.errors import Refused
 from catalog.needs import READ, WRITE, Need, needs
-from catalog.registry.calls import Reply, check_cas, now, reply
+from catalog.registry.calls import Reply, announce, check_cas, now, reply
 from catalog.registry.indexes import index_of, note_change
 from catalog.registry.keys.values import KeyValue, check_deletion, check_key, check_write
 from catalog.registry.sessions.part import require_session
@@ -207,6 +207,8 @@ class Keys(quorum.Expiring):
             lock = max(lock or self._floor("swept").lock_index, self._floor("lost").lock_index) + 1
         new = KeyValue(key, value, flags, created, index, lock, session)
         self.entries.put(key, new)
+        if session != (former := "" if old is None else old.session):
+            announce("holder_changed", key, former, session)
         note_change(ANY_KEY)
         return new
 
@@ -214,6 +216,8 @@ class Keys(quorum.Expiring):
         """Delete keys, and leave their tombstones."""
         for entry in reversed(entries):  # a sorted list shrinks fastest from its end
             self.entries.pop(entry.key)
+            if entry.session:
+                announce("holder_changed", entry.key, entry.session, "")
         graves = {entry.key: Tombstone(now().index, entry.lock_index) for entry in entries}
         if len(self.tombstones) + len(graves) > TOMBSTONES_MAX:
             self._sweep(graves)

@@ -193,7 +193,9 @@ class ServiceTables:
             return
         node = old.node if old and not is_redefined else written(node, old and old.node)
         checks = tuple(after[check_id] for check_id in sorted(after) if check_id != GOSSIP_CHECK)
-        self.node_rows.put(node.name, NodeRow(node, after.get(GOSSIP_CHECK), checks, now().index))
+        new = NodeRow(node, after.get(GOSSIP_CHECK), checks, now().index)
+        self.node_rows.put(node.name, new)
+        announce("node_changed", old, new)
         topics = {NODES, node_topic(node.name)}
         for row in self._rows_on(node.name):
             topics.add(service_topic(row.service.name))
@@ -212,7 +214,9 @@ class ServiceTables:
         service = old.service if old and not is_redefined else written(service, old and old.service)
         ids = dict.fromkeys((*service.named_checks(), *sorted(after)))
         checks = tuple([after[check_id] for check_id in ids if check_id in after])
-        self.instance_rows.put((node, service.id), InstanceRow(node, service, checks, now().index))
+        new = InstanceRow(node, service, checks, now().index)
+        self.instance_rows.put((node, service.id), new)
+        announce("instance_changed", old, new)
         definitions = [DEFINITIONS] if is_redefined else []
         note_change(service_topic(service.name), node_topic(node), *definitions)
         if old is not None and old.service.name != service.name:
@@ -233,6 +237,7 @@ class ServiceTables:
 
     def _remove_instance(self, row: InstanceRow) -> None:
         self.instance_rows.pop((row.node, row.service.id))
+        announce("instance_changed", row, None)
         note_change(node_topic(row.node), DEFINITIONS)
         self._note_departure(row)
         _note_checks(row.node, row.states, {})
@@ -242,6 +247,7 @@ class ServiceTables:
         for instance in self._rows_on(name):
             self._remove_instance(instance)
         self.node_rows.pop(name)
+        announce("node_changed", row, None)
         note_change(NODES, node_topic(name))
         if self._find_node(name) is None:
             note_end(node_topic(name))

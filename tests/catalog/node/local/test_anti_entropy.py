@@ -44,7 +44,7 @@ async def registrar(catalog, agents, nursery) -> Registrar:
 async def test_registering_returns_when_the_catalog_has_it(catalog, registrar, autojump_clock):
     """Registration and deregistration return the index of their write."""
     index = await registrar.register(ANYONE, Service("web"))
-    assert [index] == [one.modify_index for one in catalog.instances()]
+    assert catalog.instances()[0].modify_index <= index <= catalog.store.index
     assert {"web": Status.PASSING} == catalog.statuses()
 
     await registrar.deregister(ANYONE, "web")

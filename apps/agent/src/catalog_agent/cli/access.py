@@ -15,34 +15,18 @@ import trio
 from cyclopts import App, Parameter
 
 import catalog
-from catalog.extend import HIDDEN, Access
-from catalog.features.acl.requests import (
-    AgentToken,
-    Authorize,
-    Bootstrap,
-    ChangeAccess,
-    Policies,
-    Question,
-    ResolveToken,
-    Roles,
-    SetAgentToken,
-    Tokens,
-)
-from catalog.features.acl.tables import (
-    AccessCommand,
-    DeletePolicy,
-    DeleteRole,
-    DeleteToken,
-    SetPolicy,
-    SetRole,
-    SetToken,
-)
+from catalog.needs import HIDDEN, Access
+from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog.node.access.server import AccessServer
+from catalog.registry.access.authorizer import permissions_of
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.rules import NAMED, UNNAMED
 from catalog.registry.access.values import (
     ANONYMOUS,
     AccessRole,
     Identity,
     Policy,
-    ResolvedToken,
+    Bearer,
     Token,
 )
 from catalog.unchecked import evolve_unchecked
@@ -109,7 +93,7 @@ async def bootstrap(*, output: Path | None = None, via: Local = LOCAL) -> None:
     with _reserved(output):
         async with via.connect() as client:
             try:
-                token = await client.ask(Bootstrap())
+                token = await client.call(AccessServer.bootstrap)
             except catalog.PermissionDenied as error:
                 raise Failure(
                     f"{error}. If all management tokens are lost, write this index into the file "
@@ -122,9 +106,9 @@ async def bootstrap(*, output: Path | None = None, via: Local = LOCAL) -> None:
 async def tokens(*, via: Local = LOCAL) -> None:
     """List all tokens, without their secrets."""
     async with via.connect() as client:
-        found = (await client.ask(Tokens())).value
-        names = {one.id: one.name for one in (await client.ask(Policies())).value}
-        names |= {one.id: f"role {one.name}" for one in (await client.ask(Roles())).value}
+        found = (await client.read(Tokens.tokens)).value
+        names = {one.id: one.name for one in (await client.read(Tokens.policies)).value}
+        names |= {one.id: f"role {one.name}" for one in (await client.read(Tokens.roles)).value}
     rows = [
         (
             one.accessor,
@@ -169,7 +153,7 @@ async def create(
     )
     with _reserved(output):
         async with via.connect() as client:
-            await _change(client, SetToken(token, cas=0))
+            await client.do(Tokens.set_token, token, cas=0)
     _show_token(token, output, via)
 
 
@@ -186,7 +170,7 @@ async def update(
     """
     accessor = ANONYMOUS.accessor if accessor == "anonymous" else accessor
     async with via.connect() as client:
-        old = (await client.ask(ResolveToken(accessor))).token
+        old = (await client.read(Tokens.inspect, accessor)).token
         new = attrs.evolve(
             old,
             secret=str(uuid4()) if old.secret == HIDDEN else old.secret,  # servers then deny it
@@ -196,21 +180,21 @@ async def update(
             identities=grants.identities(old.identities),
         )
         _check_keeps_rights(grants, old, new)
-        await _change(client, SetToken(new, cas=old.modify_index or None))
+        await client.do(Tokens.set_token, new, cas=old.modify_index or None)
 
 
 @acl.command
 async def delete(accessor: str, /, *, via: Local = LOCAL) -> None:
     """Delete a token."""
     async with via.connect() as client:
-        await _change(client, DeleteToken(accessor))
+        await client.do(Tokens.delete_token, accessor)
 
 
 @acl.command
 async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
     """List all policies, or print the rules of one."""
     async with via.connect() as client:
-        found = (await client.ask(Policies(name))).value
+        found = (await client.read(Tokens.policies, name)).value
     if name and not found and not via.json:
         raise Failure(f"there is no policy {name!r}")
     listing = Table(("name", "description"), [(one.name, one.description) for one in found])
@@ -233,26 +217,26 @@ async def set_policy(
     """
     text = await trio.Path(file).read_text(encoding="utf-8")
     async with via.connect() as client:
-        known = (await client.ask(Policies(name))).value
+        known = (await client.read(Tokens.policies, name)).value
         old = known[0] if known else Policy(str(uuid4()), name)
         new = Policy(old.id, old.name, text, description or old.description, old.datacenters)
-        await _change(client, SetPolicy(new))
+        await client.do(Tokens.set_policy, new)
 
 
 @acl.command
 async def delete_policy(name: Name, /, *, via: Local = LOCAL) -> None:
     """Delete a policy; its tokens stay, without it."""
     async with via.connect() as client:
-        known = (await client.ask(Policies(name))).value
-        await _change(client, DeletePolicy(known[0].id if known else name))
+        known = (await client.read(Tokens.policies, name)).value
+        await client.do(Tokens.delete_policy, known[0].id if known else name)
 
 
 @acl.command
 async def roles(*, via: Local = LOCAL) -> None:
     """List all roles."""
     async with via.connect() as client:
-        found = (await client.ask(Roles())).value
-        names = {one.id: one.name for one in (await client.ask(Policies())).value}
+        found = (await client.read(Tokens.roles)).value
+        names = {one.id: one.name for one in (await client.read(Tokens.policies)).value}
     rows = [(one.name, _granted(one, names), one.description) for one in found]
     via.show([attrs.asdict(one) for one in found], Table(("name", "grants", "description"), rows))
 
@@ -261,21 +245,21 @@ async def roles(*, via: Local = LOCAL) -> None:
 async def set_role(name: Name, /, *, grants: Grants = NO_GRANTS, via: Local = LOCAL) -> None:
     """Create a role, or replace its policies and identities."""
     async with via.connect() as client:
-        known = (await client.ask(Roles(name))).value
+        known = (await client.read(Tokens.roles, name)).value
         old = known[0] if known else AccessRole(str(uuid4()), name)
         identities = grants.identities(old.identities)
         description = grants.description or old.description
         new = AccessRole(old.id, old.name, description, grants.policy, identities)
         _check_keeps_rights(grants, old, new)
-        await _change(client, SetRole(new))
+        await client.do(Tokens.set_role, new)
 
 
 @acl.command
 async def delete_role(name: Name, /, *, via: Local = LOCAL) -> None:
     """Delete a role; its tokens stay, without it."""
     async with via.connect() as client:
-        known = (await client.ask(Roles(name))).value
-        await _change(client, DeleteRole(known[0].id if known else name))
+        known = (await client.read(Tokens.roles, name)).value
+        await client.do(Tokens.delete_role, known[0].id if known else name)
 
 
 @acl.command
@@ -297,7 +281,7 @@ async def agent_token(
         if not secret:  # as from a program that has failed
             raise Failure("standard input has no secret; the agent keeps its token", USAGE)
     async with via.connect(one_agent=True) as client:
-        await client.ask(SetAgentToken(AgentToken(purpose), secret))
+        await client.call(AgentTokens.set, AgentToken(purpose), secret)
 
 
 @acl.command
@@ -317,14 +301,18 @@ async def explain(
         accessor: Explain this token instead of your own.
 
     """
+    if resource and resource not in (*NAMED, *UNNAMED):
+        known = ", ".join((*NAMED, *UNNAMED))
+        raise Failure(f"there is no resource {resource!r}; there are: {known}")
     async with via.connect() as client:
+        bearer = await client.read(Tokens.resolve, accessor)
         if not resource:
-            _show_rules(await client.ask(ResolveToken(accessor)), via)
+            token = (await client.read(Tokens.inspect, accessor)).token
+            _show_rules(token, bearer, via)
             return
-        question = Question(resource, Access(access), name)
-        (verdict,) = await client.ask(Authorize((question,), accessor))
-    via.show(attrs.asdict(verdict), verdict.reason)
-    if not verdict.allowed:
+    decision = permissions_of(bearer).decide(resource, Access(access), name)
+    via.show({"allowed": decision.allowed, "reason": str(decision)}, str(decision))
+    if not decision.allowed:
         raise Failure("the token does not permit it")
 
 
@@ -368,15 +356,11 @@ def _show_token(token: Token, output: Path | None, via: Local) -> None:
     via.show(attrs.asdict(token), f"accessor  {token.accessor}", f"secret    {token.secret}")
 
 
-def _show_rules(resolved: ResolvedToken, via: Local) -> None:
-    rows = [(str(rule), policy.name) for policy in resolved.policies for rule in policy.rules]
+def _show_rules(token: Token, bearer: Bearer, via: Local) -> None:
+    rows = [(str(rule), policy) for policy, rules in bearer.policies for rule in rules]
     via.show(
         [{"rule": rule, "policy": policy} for rule, policy in rows],
-        f"token {resolved.token.accessor} {resolved.token.description}".rstrip(),
+        f"token {token.accessor} {token.description}".rstrip(),
         Table(("rule", "policy"), rows),
         "Where no rule matches, the agents' default_policy decides.",
     )
-
-
-async def _change(client: catalog.Catalog, command: AccessCommand) -> None:
-    (await client.ask(ChangeAccess(command))).result()  # raises a refusal

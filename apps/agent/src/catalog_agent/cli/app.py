@@ -40,7 +40,8 @@ COMMANDS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     },
     "Operate the cluster": {
         "housekeeping": ("join", "leave", "force_leave", "reload"),
-        "operating": ("operator", "snapshot"),
+        "operating": ("operator",),
+        "backups": ("snapshot",),
         "import_consul": ("import_consul",),
     },
     "Security": {

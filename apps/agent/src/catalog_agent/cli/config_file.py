@@ -14,15 +14,12 @@ from typing import Any, Final, get_args
 from attrs import NOTHING, Attribute, asdict, field, fields, frozen
 
 import rumor
-from catalog import Feature
 from catalog.config import JOIN_SECONDS, UNIX
 from catalog.config.access import AccessConfig
 from catalog.config.addresses import parse_address
 from catalog.config.agent import RAFT, AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
-from catalog.features.gossip_services import BYTES_DEFAULT, gossip_services
-from catalog.features.local import SYNC_SECONDS, local
 from catalog.registry.services.checks import Check, Status
 from catalog.registry.services.values import Service, ServiceAddress, Weights
 from catalog_agent.dns.settings import DnsSettings
@@ -90,17 +87,6 @@ class Settings:
     leave_on_terminate: bool | None = field(default=None, kw_only=True)
     """True if the agent leaves the cluster at SIGTERM and SIGINT. `None`: clients leave; servers
     transfer leadership, stop, and stay voters, so that they can come back."""
-    maintenance: str | None = field(default=None, kw_only=True)
-    """Start in maintenance mode, for this reason: no consumer uses the node's services until the
-    mode is ended. `None`: start in the mode in which the agent stopped."""
-    sync_interval: float = field(default=SYNC_SECONDS, kw_only=True)
-    """Seconds between two full comparisons of the agent's registrations with the catalog."""
-    enable_script_checks: bool = field(default=False, kw_only=True)
-    """Allow checks that run programs. Every client that can register a check can then run any
-    program as the user of this agent."""
-    gossip_services_bytes_max: int = field(default=BYTES_DEFAULT, kw_only=True)
-    """Size of the definitions of this agent's services with gossip replication, up to 1 MiB; every
-    agent has a copy."""
     dns_settings: DnsSettings = field(factory=DnsSettings)
     http_settings: HttpSettings = field(factory=HttpSettings)
 
@@ -121,7 +107,6 @@ class Settings:
             if bind and not (name == "http" and str(bind).startswith(UNIX)):
                 parse_address(str(bind), what=name)
         _check_ids(self.services)
-        self.features()  # they check their own settings
 
     @property
     def leaves(self) -> bool:
@@ -129,17 +114,6 @@ class Settings:
         if self.leave_on_terminate is None:
             return not self.config.server
         return self.leave_on_terminate
-
-    def features(self) -> tuple[Feature, ...]:
-        """Return the standard features that have settings, with those of this file."""
-        return (
-            local(
-                sync_interval=self.sync_interval,
-                enable_script_checks=self.enable_script_checks,
-                maintenance=self.maintenance,
-            ),
-            gossip_services(bytes_max=self.gossip_services_bytes_max),
-        )
 
     def fixed(self, other: Settings) -> tuple[str, ...]:
         """Return the names of the changed settings that need a restart."""

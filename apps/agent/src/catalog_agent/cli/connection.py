@@ -19,7 +19,7 @@ from attrs import evolve, frozen
 from cyclopts import Parameter
 
 import catalog
-from catalog.members import Info
+from catalog.cluster.status import AgentStatus
 from catalog.config import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name
@@ -70,11 +70,16 @@ class Local:
 
     @asynccontextmanager
     async def connect(
-        self, *, filtered: bool = False, one_agent: bool = False
+        self,
+        registry_type: type[catalog.BaseRegistry] = catalog.Registry,
+        *,
+        filtered: bool = False,
+        one_agent: bool = False,
     ) -> AsyncIterator[catalog.Catalog]:
         """Connect to the agent until the block ends; raise `Failure` if that is not possible.
 
         Args:
+            registry_type: a class with the parts that the command calls.
             filtered: access control may leave out parts of the result without an error, so a user
                 without a token gets a hint.
             one_agent: the command concerns the agent itself, so no other one may take its place.
@@ -92,12 +97,12 @@ class Local:
             try:
                 token = found.token()
                 opening = catalog.connect(
-                    found.agent, **self._secret(), trust=found.trust(), token=token
+                    found.agent, registry_type, **self._secret(), trust=found.trust(), token=token
                 )
                 client = await stack.enter_async_context(opening)
             except* (catalog.CatalogError, OSError, ValueError) as errors:
                 raise _not_connected(first_error(errors), found.agent) from None
-            if filtered and not token and (await client.ask(Info())).needs_token:
+            if filtered and not token and (await client.call(AgentStatus.info)).needs_token:
                 sys.stderr.write(ANONYMOUS_HINT)
             yield self._scoped(client)
 

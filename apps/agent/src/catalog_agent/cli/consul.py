@@ -1,11 +1,14 @@
-"""Reads a running Consul through its HTTP API, as items for `catalog import-consul`."""
+"""Reads a running Consul through its HTTP API, as items for `catalog import-consul`.
+
+An agent of release 0.5 has the same API, and is read in the same way.
+"""
 
 from __future__ import annotations
 
 import os
 import ssl
 from base64 import b64decode
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -15,20 +18,16 @@ from urllib.parse import quote
 import httpx
 from attrs import frozen
 
-from catalog import Applied, Command, Transaction
-from catalog.extend import QueryRequest, Request, Write
-from catalog.features.acl.requests import ChangeAccess, Policies, Roles, Tokens
-from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
+from catalog import Catalog
+from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token
-from catalog.features.kv.commands import PutKey
-from catalog.features.kv.queries import Get
-from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
-from catalog.features.services.queries import GetNode
+from catalog.registry.keys.values import check_write
+from catalog.registry.services.part import Services
 from catalog.registry.services.values import NodeView
+from catalog.registry.steps import RegisterCheck, RegisterNode, RegisterService, Step
 from catalog.unchecked import evolve_unchecked
 from catalog_agent.exit_status import USAGE, Failure, sentence
-from catalog_agent.features.queries.requests import GetQuery
-from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries import Queries
 from catalog_agent.http.acl_json import identities_of, links_of, seconds_of
 from catalog_agent.http.bodies import Fields
 from catalog_agent.http.errors import HttpError
@@ -60,14 +59,13 @@ ADVICE: Final = (
 
 @frozen
 class Item:
-    """Something that Consul has, with the requests that write it and read it here."""
+    """Something that Consul has, with the functions that write it and find it here."""
 
     kind: str
     name: str
-    writes: Sequence[Request[Applied]]
-    read: QueryRequest[Any]
-    matches: Callable[[Any], bool]
-    """Returns whether the result of `read` is what Consul has."""
+    write: Callable[[Catalog], Awaitable[object]]
+    is_in: Callable[[Catalog], Awaitable[bool]]
+    """Returns whether a registry has it exactly as Consul does."""
 
 
 Make: TypeAlias = Callable[[Json], Awaitable[Item | None]]
@@ -229,14 +227,16 @@ class Consul:
             self.omit("keys", row["Key"], "it would be deleted with its session")
             self.present["keys"].remove(row["Key"])
             return None
-        put = PutKey(row["Key"], b64decode(row["Value"] or ""), flags=row["Flags"])
+        key, value, flags = row["Key"], b64decode(row["Value"] or ""), row["Flags"]
+        check_write(key, value, flags)
         if row.get("Session"):
-            self.omit("locks", put.key, "the key is copied without its holder")
+            self.omit("locks", key, "the key is copied without its holder")
 
-        def matches(found: Any) -> bool:
-            return found is not None and (found.value, found.flags) == (put.value, put.flags)
+        async def is_in(here: Catalog) -> bool:
+            found = await here.get(key)
+            return found is not None and (found.value, found.flags) == (value, flags)
 
-        return Item("keys", put.key, [Write(put)], Get(put.key), matches)
+        return Item("keys", key, lambda here: here.put(key, value, flags=flags), is_in)
 
     async def _policy(self, listed: Json) -> Item | None:
         if listed["ID"] in BUILT_IN or not (row := await self._ask(f"acl/policy/{listed['ID']}")):
@@ -244,15 +244,13 @@ class Consul:
         new = Policy(
             row["ID"], row["Name"], row["Rules"], row["Description"], row.get("Datacenters") or ()
         )
-        write = ChangeAccess(SetPolicy(new))
-        return Item("policies", new.name, [write], Policies(new.id), partial(_is_among, new))
+        return _row_item("policies", new.name, new, Tokens.set_policy, Tokens.policies, new.id)
 
     async def _role(self, row: Json) -> Item:
         fields = Fields.of(row, "role")
         policies, identities = links_of(fields, "Policies"), identities_of(fields)
         new = AccessRole(row["ID"], row["Name"], row["Description"], policies, identities)
-        write = ChangeAccess(SetRole(new))
-        return Item("roles", new.name, [write], Roles(new.id), partial(_is_among, new))
+        return _row_item("roles", new.name, new, Tokens.set_role, Tokens.roles, new.id)
 
     async def _token(self, listed: Json) -> Item | None:
         name = f"{listed['AccessorID']} ({listed['Description']})".strip()
@@ -273,15 +271,14 @@ class Consul:
             expires=seconds_of(row["ExpirationTime"]) if row.get("ExpirationTime") else None,
             created=max(seconds_of(row["CreateTime"]), 0.0),
         )
-        write = ChangeAccess(SetToken(new))
-        return Item("tokens", name, [write], Tokens(new.accessor), partial(_is_among, new))
+        return _row_item("tokens", name, new, Tokens.set_token, Tokens.tokens, new.accessor)
 
     async def _node(self, datacenter: str, checks: dict[str, list[Json]], row: Json) -> Item | None:
         """Return an external node with its services and checks."""
         name = row["Node"]
         if any(one["CheckID"] == "serfHealth" for one in checks.get(name, ())):
             self.present["nodes"].discard(name)
-            self.omit("nodes", name, "it has an agent; register its services with the new agent")
+            self.omit("nodes", name, "it has an agent; its services come with the new agent")
             return None
         if not (found := await self._ask(f"catalog/node/{quote(name, safe='')}")):
             return None
@@ -289,7 +286,7 @@ class Consul:
         self.present["checks"].update(f"{name}/{one['CheckID']}" for one in checks.get(name, ()))
         # A service is written together with its checks, or else it would be passing for a moment.
         node = node_of(Fields.of(row, "node"), name, datacenter=datacenter)
-        groups: dict[str, list[Command[Any]]] = {"": [RegisterNode(node)]}
+        groups: dict[str, list[Step]] = {"": [RegisterNode(node)]}
         for one in (found["Services"] or {}).values():
             described = one if one.get("Kind") else one | {"Proxy": None}  # it is never empty
             service = service_of(Fields.of(described, "service"))
@@ -298,9 +295,7 @@ class Consul:
             if one["ServiceID"] in groups:
                 state = check_state_of(Fields.of(one, "check"), name)
                 groups[one["ServiceID"]].append(RegisterCheck(name, state, one["ServiceID"]))
-        writes = [Write(Transaction(group)) for group in groups.values()]
-        commands = [one for group in groups.values() for one in group]
-        return Item("nodes", name, writes, GetNode(name), partial(_has_all, commands))
+        return _node_item(name, list(groups.values()))
 
     async def _query(self, row: Json) -> Item | None:
         name = row["Name"] or row["ID"]
@@ -308,8 +303,7 @@ class Consul:
             self.omit("queries", name, "it needs a session or the service mesh")
             return None
         new = query_of(row["ID"], Fields.of(row, "query"))
-        write = Write(SetQuery(new))
-        return Item("queries", name, [write], GetQuery(new.id), lambda one: _is_among(new, [one]))
+        return _row_item("queries", name, new, Queries.set, Queries.get, new.id)
 
 
 def _reason(error: BaseException) -> str:
@@ -323,29 +317,51 @@ def _manages(row: Json) -> bool:
     return any(one["ID"] == MANAGEMENT_ID for one in row.get("Policies") or ())
 
 
-def _is_among(wanted: object, rows: Sequence[Any]) -> bool:
-    """Return whether one of the rows is equal to a value, apart from its indexes."""
-    return any(evolve_unchecked(r, create_index=0, modify_index=0) == wanted for r in rows if r)
+def _row_item(
+    kind: str, name: str, row: object, command: Callable[..., Any], query: Callable[..., Any], id: str
+) -> Item:
+    """Return the item for a row that one command writes, and that one query finds by its ID."""
+
+    async def is_in(here: Catalog) -> bool:
+        found = (await here.read(query, id)).value
+        rows = filter(None, found if isinstance(found, tuple) else [found])
+        return any(evolve_unchecked(one, create_index=0, modify_index=0) == row for one in rows)
+
+    return Item(kind, name, lambda here: here.do(command, row), is_in)
 
 
-def _has_all(commands: list[Command[Any]], view: NodeView | None) -> bool:
-    """Return whether a node has all that these commands register."""
+def _node_item(name: str, transactions: list[list[Step]]) -> Item:
+    """Return the item for a node with its services and checks."""
+
+    async def write(here: Catalog) -> None:
+        for steps in transactions:
+            await here.transact(steps)
+
+    async def is_in(here: Catalog) -> bool:
+        view = (await here.read(Services.node, name)).value
+        return _has_all([step for steps in transactions for step in steps], view)
+
+    return Item("nodes", name, write, is_in)
+
+
+def _has_all(steps: list[Step], view: NodeView | None) -> bool:
+    """Return whether a node has all that these steps register."""
     if view is None:
         return False
     services = {one.service.id: one.service for one in view.instances}
     checks = {("", one.id): one for one in view.checks}
     checks |= {(of.service.id, one.id): one for of in view.instances for one in of.checks}
 
-    def has(command: Command[Any]) -> bool:
-        match command:
+    def has(step: Step) -> bool:
+        match step:
             case RegisterService(service=service):
                 return services.get(service.id) == service
             case RegisterCheck(check=check, service_id=service_id):
                 return checks.get((service_id, check.id)) == check
             case _:
-                return command == RegisterNode(view.node)
+                return step == RegisterNode(view.node)
 
-    return all(map(has, commands))
+    return all(map(has, steps))
 
 
 def _token(file: Path | None) -> str:

@@ -8,13 +8,12 @@ import attrs
 import trio
 
 import catalog
-from catalog.cluster.operator import Health, HealthReport, ServerHealth
-from catalog.members import Info
 from catalog.config import SERVERS_MAX
-from catalog.extend import Role
+from catalog.members import Role
+from catalog.operator import AgentStatus, HealthReport, Operator, ServerHealth
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, yes_or_no
-from catalog_agent.cli.parameters import Index, Seconds, Stale, consistency
+from catalog_agent.cli.parameters import Index, Seconds, Stale
 from catalog_agent.exit_status import USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
@@ -40,7 +39,7 @@ async def health(
     deadline, last = trio.current_time() + wait, ""
     while True:
         try:
-            report, problem = await _check(via, Health(consistency(stale=stale)), tolerance)
+            report, problem = await _check(via, tolerance, stale=stale)
         except (Failure, catalog.CatalogError, ExceptionGroup) as errors:
             error = first_error(errors)
             if not _may_pass(error) or trio.current_time() >= deadline:
@@ -67,10 +66,10 @@ def _may_pass(error: BaseException) -> bool:
     )
 
 
-async def _check(via: Anywhere, request: Health, tolerance: int | None) -> tuple[HealthReport, str]:
+async def _check(via: Anywhere, tolerance: int | None, *, stale: bool) -> tuple[HealthReport, str]:
     async with via.connect() as client:
-        info = await client.ask(Info())
-        report = await client.ask(request)
+        info = await client.call(AgentStatus.info)
+        report = await client.call(Operator.health, stale=stale)
     problem = problem_of(report, tolerance)
     if info.agent is Role.SERVER and info.name not in [one.name for one in report.servers]:
         problem = problem or f"{info.name} has not joined yet"

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from catalog.members import ForceLeave, JoinGossip, Leave, Metrics, Reload
-from catalog.wan.requests import ForceLeaveWan, JoinWan
+from catalog.operator import AgentControl, Membership, Wan
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.parameters import Seeds
 
@@ -13,7 +12,7 @@ from catalog_agent.cli.parameters import Seeds
 async def leave(*, via: Local = LOCAL) -> None:
     """Make the agent leave the cluster and exit."""
     async with via.connect(one_agent=True) as client:
-        await client.ask(Leave())
+        await client.call(AgentControl.leave)
     agent = via.located().agent
     via.show({"agent": agent}, f"the agent at {agent} has left")
 
@@ -26,7 +25,7 @@ async def force_leave(node: str, /, *, wan: bool = False, via: Local = LOCAL) ->
 
     """
     async with via.connect() as client:
-        await client.ask((ForceLeaveWan if wan else ForceLeave)(node))
+        await client.call(Wan.force_leave if wan else Membership.force_leave, node)
     via.show({"node": node}, f"{node} is marked as left")
 
 
@@ -38,18 +37,18 @@ async def join(addresses: Seeds, /, *, wan: bool = False, via: Local = LOCAL) ->
 
     """
     async with via.connect(one_agent=True) as client:
-        count = await client.ask((JoinWan if wan else JoinGossip)(addresses))
+        count = await client.call(Wan.join if wan else Membership.join_gossip, addresses)
     via.show({"answered": count}, f"{count} of {len(addresses)} answered")
 
 
 async def metrics(*, via: Local = LOCAL) -> None:
     """Print the agent's metrics in Prometheus' format."""
     async with via.connect() as client:
-        sys.stdout.write(await client.ask(Metrics()))
+        sys.stdout.write(await client.call(AgentControl.metrics))
 
 
 async def reload(*, via: Local = LOCAL) -> None:
     """Reload the agent's configuration file and certificates."""
     async with via.connect(one_agent=True) as client:
-        lines = await client.ask(Reload())
+        lines = await client.call(AgentControl.reload)
     via.show(lines, *lines)

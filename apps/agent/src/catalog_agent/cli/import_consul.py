@@ -18,19 +18,18 @@ from attrs import Factory, define
 from cyclopts import Parameter
 
 import catalog
-from catalog.members import Info
-from catalog.errors import AccessDisabled
-from catalog.extend import Refusal
-from catalog.features.acl.requests import Policies, ResolveToken, Roles, Tokens
+from catalog.errors import AccessDisabled, Refusal
+from catalog.operator import AgentStatus
+from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import BUILT_IN
-from catalog.features.kv.queries import Keys
-from catalog.features.services.queries import Nodes
+from catalog.registry.services.part import Services
 from catalog.registry.services.values import NodeView
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.consul import Consul, Item, open_consul
 from catalog_agent.cli.output import Table
 from catalog_agent.exit_status import DONE, FAILED, ONLY_HERE, Failure, sentence
-from catalog_agent.features.queries.requests import Queries
+from catalog_agent.features.queries import Queries
+from catalog_agent.registry import AgentRegistry
 from quorumkit.errors import first_error
 
 PROGRESS_SECONDS: Final = 2.0
@@ -48,6 +47,8 @@ async def import_consul(
 ) -> int:
     """Copy keys, external services, prepared queries, policies, roles and tokens from Consul.
 
+    It also copies them from an agent of release 0.5; see docs/production.md.
+
     It changes nothing in Consul, and can be repeated. It deletes nothing here, but lists what
     Consul does not have, and then exits with status 7.
 
@@ -62,7 +63,7 @@ async def import_consul(
 
     """
     opening = open_consul(source, consul_token_file, consul_ca, consul_cert, consul_key)
-    async with opening as consul, via.connect() as client:
+    async with opening as consul, via.connect(AgentRegistry) as client:
         copy = Copy(client, consul, dry_run=dry_run)
         try:
             await copy.run()
@@ -97,7 +98,8 @@ class Copy:
     async def run(self) -> None:
         """Copy all items, and report the progress on standard error."""
         due = 0.0
-        async for items in self._consul.items((await self._client.ask(Info())).datacenter):
+        info = await self._client.call(AgentStatus.info)
+        async for items in self._consul.items(info.datacenter):
             async with trio.open_nursery() as nursery:
                 for item in items:
                     nursery.start_soon(self._copy, item)
@@ -114,21 +116,22 @@ class Copy:
     async def _inventory(self) -> list[tuple[str, str, str]]:
         """Return kind, identifier and name of all in the registry that an import can have made."""
         read, present = self._client.read, self._consul.present
-        found = [("keys", key, key) for key in await read(Keys())]
-        found += [("queries", one.id, one.name or one.id) for one in await read(Queries())]
-        for view in await read(Nodes()):
+        found = [("keys", key, key) for key in await self._client.keys()]
+        queries = (await read(Queries.all)).value
+        found += [("queries", one.id, one.name or one.id) for one in queries]
+        for view in (await read(Services.nodes)).value:
             if view.health is None:
                 found += _parts_of(view, whole=view.node.name not in present["nodes"])
         if "tokens" in present:
             with suppress(AccessDisabled):
-                own = (await self._client.ask(ResolveToken())).token.accessor
+                own = (await read(Tokens.inspect)).token.accessor
                 found += [
                     ("tokens", one.accessor, f"{one.accessor} ({one.description})")
-                    for one in await read(Tokens())
+                    for one in (await read(Tokens.tokens)).value
                     if one.accessor != own
                 ]
-                found += [("roles", one.id, one.name) for one in await read(Roles())]
-                policies = await read(Policies())
+                found += [("roles", one.id, one.name) for one in (await read(Tokens.roles)).value]
+                policies = (await read(Tokens.policies)).value
                 found += [
                     ("policies", one.id, one.name) for one in policies if one.id not in BUILT_IN
                 ]
@@ -136,25 +139,23 @@ class Copy:
 
     async def _copy(self, item: Item) -> None:
         try:
-            if await self._has(item):
+            if await item.is_in(self._client):
                 self._unchanged[item.kind] += 1
             elif self._dry_run or await self._write(item):
                 self._changed[item.kind] += 1
         except (AccessDisabled, catalog.Refused, ValueError) as error:
             self._consul.fail(item.kind, item.name, sentence(error))
 
-    async def _has(self, item: Item) -> bool:
-        return item.matches(await self._client.read(item.read))
-
     async def _write(self, item: Item) -> bool:
         """Write an item and verify it; return whether the registry has it now."""
-        for request in item.writes:
-            applied = await self._client.ask(request)
-            if item.kind == "tokens" and applied.refusal == Refusal.ID_TAKEN:
-                self._consul.omit(item.kind, item.name, "another token here has the same secret")
-                return False
-            applied.result()
-        if not await self._has(item):
+        try:
+            await item.write(self._client)
+        except catalog.Refused as refused:
+            if item.kind != "tokens" or refused.code != Refusal.ID_TAKEN:
+                raise
+            self._consul.omit(item.kind, item.name, "another token here has the same secret")
+            return False
+        if not await item.is_in(self._client):
             raise ValueError("it was written, but reads differently; does another program write?")
         return True
 

@@ -11,11 +11,9 @@ from typing import Any
 from cyclopts import App
 
 import catalog
-from catalog import Command
-from catalog.extend import Write
-from catalog.features.kv.commands import Acquire, PutKey, Release
-from catalog.features.kv.queries import Keys
-from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue
+from catalog.registry.keys.part import Keys
+from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue, check_write
+from catalog.registry.steps import PutKey
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json
@@ -80,9 +78,9 @@ async def list_keys(
         separator: List keys only up to this text, such as /.
 
     """
-    request = Keys(prefix, separator=separator, consistency=consistency(stale=stale))
+    options = catalog.ReadOptions(consistency(stale=stale))
     async with via.connect(filtered=True) as client:
-        found = (await client.ask(request)).value
+        found = (await client.query(options, Keys.names, prefix, separator)).value
     via.show(list(found), *found)
 
 
@@ -112,17 +110,15 @@ async def put(
     """
     at_most_one(cas=cas, acquire=acquire, release=release)
     content = _content(value, base64=base64)
-    if acquire:
-        command: Command[Any] = Acquire(key, content, acquire, flags=flags)
-    elif release:
-        command = Release(key, content, release, flags=flags)
-    else:
-        command = PutKey(key, content, flags=flags, cas=cas)
+    check_write(key, content, flags, cas)
     async with via.connect() as client:
-        applied = await client.ask(Write(command))
-    if not applied.ok:
-        raise catalog.Refused(applied)
-    via.show({"key": key, "index": applied.index}, f"{key} written at index {applied.index}")
+        if acquire:
+            index = (await client.do(Keys.acquire, key, content, acquire, flags)).modify_index
+        elif release:
+            index = await client.release(key, release, content, flags=flags)
+        else:
+            index = await client.put(key, content, flags=flags, cas=cas)
+    via.show({"key": key, "index": index}, f"{key} written at index {index}")
 
 
 @kv.command

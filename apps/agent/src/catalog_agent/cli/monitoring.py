@@ -13,16 +13,16 @@ import trio
 
 import catalog
 from catalog.limits import CONTROL
-from catalog.operator import Health, Info
-from catalog.watch.requests import Tables
+from catalog.operator import AgentStatus, Operator
+from catalog.registry.listing import Listing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, say, say_coloured, table
 from catalog_agent.cli.parameters import Count, Stale, consistency
 from catalog_agent.cli.tables import summary
 from catalog_agent.exit_status import Failure
-from catalog_agent.features.history.requests import History, InstancesAt, Overview
-from catalog_agent.features.history.values import HistoryKind
+from catalog_agent.features.history import History, HistoryKind, Overviews
 from catalog_agent.monitoring import describe_overview, load_overview, parse_time, to_json
+from catalog_agent.registry import AgentRegistry
 from quorumkit.errors import reason_of
 
 PAUSE_SECONDS: Final = 0.25
@@ -57,20 +57,20 @@ async def history(
     """
     if at and (search or kind or node):
         raise Failure("--at lists instances, which only --service selects")
-    mode = consistency(stale=stale)
-    async with via.connect(filtered=True) as client:
+    options = catalog.ReadOptions(consistency(stale=stale))
+    async with via.connect(AgentRegistry, filtered=True) as client:
         if at:
-            reply = await client.ask(InstancesAt(parse_time(at), service, consistency=mode))
+            reply = await client.query(options, History.instances_at, parse_time(at), service)
             found, columns = (
                 to_json(reply.value),
                 ("service", "id", "node", "address", "port", "status"),
             )
             via.show(found, Table(columns, _cells(found, *columns)))
             return
-        request = History(
-            kind=kind, service=service, node=node, search=search, limit=limit, consistency=mode
+        found_events = await client.query(
+            options, History.events, kind, service, node, search, limit
         )
-        events = to_json((await client.ask(request)).value)
+    events = to_json(found_events.value)
     rows = [_event(one, "%F %T") for one in events[::-1]]
     via.show(events, Table(("time", "origin", "event"), rows))
 
@@ -78,16 +78,16 @@ async def history(
 async def top(*, once: bool = False, via: Anywhere = ANYWHERE) -> None:
     """Show the cluster, its services and its history, live.
 
-    For a registry with only your own features it shows the members and the tables.
+    For a registry with only your own tables it shows the members and the tables.
 
     Args:
         once: Print it once, which is the default without a terminal.
 
     """
-    async with via.connect(filtered=True) as client:
+    async with via.connect(AgentRegistry, filtered=True) as client:
         try:
-            overview = await describe_overview(client, await client.ask(Overview()))
-        except catalog.ProtocolError:  # an application's own registry does not know the request
+            overview = await describe_overview(client, await client.call(Overviews.overview))
+        except catalog.ProtocolError:  # an application's own registry does not offer it
             overview = await _load_own_registry(client)
         if via.json or once or not sys.stdout.isatty():
             via.show(overview, *screen(overview))
@@ -117,16 +117,16 @@ async def _follow(client: catalog.Catalog, overview: dict[str, Any]) -> None:
 
 async def _load_next(client: catalog.Catalog, overview: dict[str, Any]) -> dict[str, Any]:
     if "tables" not in overview:
-        return await load_overview(client, Overview(overview["version"], WAIT_SECONDS))
+        return await load_overview(client, overview["version"], WAIT_SECONDS)
     await trio.sleep(WAIT_SECONDS)
     return await _load_own_registry(client)
 
 
 async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
-    """Return what each registry can tell, whichever features it has."""
-    info, health = await client.ask(Info()), None
+    """Return what each registry can tell, whichever parts it has."""
+    info, health = await client.call(AgentStatus.info), None
     with trio.move_on_after(WAIT_SECONDS), suppress(catalog.CatalogError):  # it needs a permission
-        health = await client.ask(Health(catalog.Consistency.STALE))
+        health = await client.call(Operator.health, stale=True)
     servers = health.servers if health else ()
     return {
         "datacenter": info.datacenter,
@@ -136,7 +136,7 @@ async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
         "failure_tolerance": health and max(0, health.failure_tolerance),
         "members": to_json(await client.members()),
         "servers": to_json(servers),
-        "tables": to_json(await client.ask(Tables())),
+        "tables": to_json(await client.look(Listing.tables)),
     }
 
 
@@ -160,7 +160,7 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
 
 
 def _own_registry(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
-    """Return the state of Raft and the tables for a registry without the agent's features."""
+    """Return the state of Raft and the tables for a registry without the agent's parts."""
     problems = {one["name"]: one["problem"] for one in overview["servers"]}
     members = [one | {"problem": problems.get(one["name"])} for one in overview["members"]]
     members.sort(key=lambda one: (one["health"] == "alive", one["role"] != "server"))

@@ -8,7 +8,7 @@ from catalog.members import Member
 from catalog.registry.keys.values import KeyChange, KeyValue
 from catalog.registry.services.values import Change, CheckState, Instance, NodeCheck, NodeView
 from catalog.registry.sessions.values import SessionRecord
-from catalog_agent.features.events.requests import Event
+from catalog_agent.features.events import Event
 
 
 def member(value: Member) -> dict[str, Any]:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from math import isfinite
 
-from catalog.members import Info, MemberHealth
-from catalog.features.coordinates.table import Coordinates
-from catalog.registry.coordinates import Coordinate
+from catalog.members import MemberHealth
+from catalog.operator import AgentStatus, Wan
+from catalog.registry.coordinates import Coordinate, Coordinates
 from catalog.registry.services.checks import Status, worst
 from catalog.registry.services.values import CheckState, Instance, NodeView
-from catalog.wan.requests import Datacenters
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table, yes_or_no
@@ -30,7 +29,7 @@ async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
     """
     async with via.connect(filtered=True) as client:
         if wan:
-            known = await client.ask(Datacenters())
+            known = await client.call(Wan.datacenters)
             found = tuple(server.member for one in known for server in one.servers)
         else:
             found = await client.members()
@@ -44,7 +43,7 @@ async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
 async def datacenters(*, via: Local = LOCAL) -> None:
     """List the data centres, and how far away they are."""
     async with via.connect() as client:
-        known = await client.ask(Datacenters())
+        known = await client.call(Wan.datacenters)
     values, rows = [], []
     for one in known:
         alive = sum(server.member.health is MemberHealth.ALIVE for server in one.servers)
@@ -138,10 +137,10 @@ async def rtt(
 
     """
     async with via.connect(filtered=True) as client:
-        agent = await client.ask(Info())
+        agent = await client.call(AgentStatus.info)
         if wan:
             other = other or f"{agent.name}.{agent.datacenter}"
-            known = await client.ask(Datacenters())
+            known = await client.call(Wan.datacenters)
             found = [
                 Coordinate.of(server.member.name, server.coordinate)
                 for one in known
@@ -151,7 +150,7 @@ async def rtt(
             places = {one.node: one for one in found}
         else:
             other = other or agent.name
-            places = {one.node: one for one in (await client.ask(Coordinates())).value}
+            places = {one.node: one for one in (await client.read(Coordinates.find)).value}
     for name in (node, other):
         if name not in places:
             raise Failure(f"{name!r} has no coordinate: it does not exist, or has just joined")

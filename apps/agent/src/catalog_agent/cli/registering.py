@@ -8,7 +8,7 @@ from typing import Literal
 from cyclopts import App
 
 import catalog
-from catalog.features.local.requests import LocalChecks
+from catalog.node.local.registrar import Registrar
 from catalog.registry.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
 from catalog.registry.services.values import Service
 from catalog_agent.cli.config_file import load_services
@@ -147,7 +147,7 @@ async def maint(
 async def _list_maintenance(client: catalog.Catalog, service: str, via: Local) -> None:
     found = [
         (one.service.id if one.service else "", one.state.notes)
-        for one in await client.ask(LocalChecks())
+        for one in await client.call(Registrar.checks)
         if one.state.kind == "maintenance"
         and (not service or one.service is None or one.service.id == service)
     ]

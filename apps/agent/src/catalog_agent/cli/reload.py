@@ -10,7 +10,6 @@ from attrs import evolve
 
 import catalog
 from catalog.errors import CatalogError, NotRegistered
-from catalog.node.access.control import AccessControl
 from catalog_agent.cli.config_file import RELOADED, Settings
 from quorumkit.errors import reason_of
 
@@ -27,7 +26,7 @@ class Configured:
 
     def __init__(self, agent: catalog.Agent, settings: Settings) -> None:
         self._agent = agent
-        self._access = agent.node.part(AccessControl)
+        self._access = agent.node.access
         self._settings, self._secret = settings, settings.config.read_secret()
         self._pending = {service.id: "" for service in settings.services}
         """The last error of each service that is not registered yet."""
@@ -87,6 +86,7 @@ class Configured:
             acl, wanted = old.config.acl, new.config.acl
             if acl.enabled and wanted.enabled and acl.report_only != wanted.report_only:
                 self._access.set_report_only(enabled=wanted.report_only)
+                self._agent.node.access_server.set_report_only(enabled=wanted.report_only)
                 acl = evolve(acl, report_only=wanted.report_only)
                 old = evolve(old, config=evolve(old.config, acl=acl))
                 lines.append(f"access rules are {'not ' if acl.report_only else ''}enforced")

@@ -70,6 +70,8 @@ class Flags:
         join: An agent of the cluster, or an SRV name. It may be repeated; one that answers is
             enough.
         secret_file: The file from `quorum secret`, which closes --bind and --bind-wan to strangers.
+        insecure: Run outside loopback without a secret: anyone who reaches --bind can change the
+            data.
         join_timeout: How long to try the --join addresses before giving up.
         name: A name that is unique in the cluster. Default: host name and port.
         datacenter: The name of the data centre.
@@ -95,6 +97,7 @@ class Flags:
     advertise: Address | None = None
     join: Seeds = ()
     secret_file: Path | None = None
+    insecure: bool = False
     join_timeout: Seconds = JOIN_SECONDS
     name: str | None = None
     datacenter: str = "dc1"
@@ -116,8 +119,9 @@ NO_FLAGS: Final = Flags()
 def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
     """Run an agent until SIGINT or SIGTERM; then a client leaves, and a server stops.
 
-    Raft, gossip and requests share one port (TCP and UDP). TLS, gossip encryption and access
-    control are set in the configuration file: see docs/production.md and docs/settings.md.
+    Raft, gossip and requests share one port (TCP and UDP). Outside loopback it needs --secret-file,
+    TLS files or --insecure. TLS files, gossip keys and access control are set in the configuration
+    file: see docs/production.md and docs/settings.md.
 
     A second signal ends the agent at once. A server that stops transfers leadership and stays a
     voter; `catalog leave` makes any agent leave the cluster.
@@ -192,8 +196,7 @@ class Run:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)
                 reload = None if self.path is None else self._reload
-                config, features = self.settings.config, self.settings.features()
-                async with open_agent(config, *features, reload=reload) as agent:
+                async with open_agent(self.settings.config, reload=reload) as agent:
                     await self._stay(agent)
                 nursery.cancel_scope.cancel()
 
@@ -291,6 +294,7 @@ def _from_flags(flags: Flags) -> catalog.AgentConfig:
             "datacenter": flags.datacenter,
             "cluster": flags.cluster,
             "secret_file": flags.secret_file,
+            "insecure": flags.insecure,
             "serverless": flags.serverless,
             "bind_wan": flags.bind_wan,
             "advertise_wan": flags.advertise_wan,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from cyclopts import App
 
-from catalog.members import Info
-from catalog.features.sessions.table import GetSession, RenewSession
+from catalog.cluster.status import AgentStatus
+from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import Behaviour, SessionRecord
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
@@ -40,7 +40,7 @@ async def create(
 
     """
     async with via.connect() as client:
-        node = node or (await client.ask(Info())).name
+        node = node or (await client.call(AgentStatus.info)).name
         created = await client.create_session(
             node, name=name, ttl=ttl, behaviour=behaviour, lock_delay=lock_delay
         )
@@ -63,14 +63,14 @@ async def list_sessions(*, node: str = "", stale: Stale = False, via: Anywhere =
 async def info(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
     """Show a session."""
     async with via.connect() as client:
-        _show(via, _existing(id, (await client.ask(GetSession(id))).value))
+        _show(via, _existing(id, (await client.read(Sessions.get, id)).value))
 
 
 @session.command
 async def renew(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
     """Keep a session alive for another TTL."""
     async with via.connect() as client:
-        _show(via, _existing(id, await client.ask(RenewSession(id))))
+        _show(via, _existing(id, await client.do(Sessions.renew, id)))
 
 
 @session.command

@@ -1,30 +1,27 @@
 """`catalog table`: the rows of the tables that an application has declared.
 
 This program does not have the classes of the rows. So it shows them as they are sent, by the names
-of their fields. It reads them as a subscriber does, with the same permissions.
+of their fields. See `catalog.registry.listing` for the permissions.
 """
 
 from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import count
 from typing import Any, Final
 
-from attrs import asdict, evolve
+from attrs import asdict
 
-import catalog
-from catalog.errors import ProtocolError
 from catalog.limits import CONTROL
-from catalog.rpc.codec import MESSAGE_BYTES_MAX, PLAIN
-from catalog.watch.requests import Tables, Watch
+from catalog.registry.listing import Listing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Count
 from catalog_agent.exit_status import USAGE, Failure
-from catalog_agent.table_rows import for_json
+from catalog_agent.table_rows import read_rows, watch_rows
 
 CELL_LENGTH_MAX: Final = 60
 """Longer values are cut, except with `--json`."""
@@ -39,35 +36,33 @@ async def table(
     changes: Count | None = None,
     via: Anywhere = ANYWHERE,
 ) -> None:
-    """List the tables of your own features, or show and watch the rows of one.
+    """List the tables of your own registry, or show and watch the rows of one.
 
     Values are shown as they are sent: bytes in Base64, and a time in UTC as seconds since 1970.
     With --watch and --json it prints one object per line: first all rows, then the changes.
 
     Args:
-        where: Only the rows with a value in an index, as INDEX=VALUE; key=VALUE selects one row.
-        watch: Then show each change.
+        where: Only the rows with a value in a field, as FIELD=VALUE.
+        watch: Then show the changes; of several quick ones only their total effect.
         changes: Watch, and end after this many changes.
 
     """
-    index, equals, value = where.partition("=")
+    field, equals, value = where.partition("=")
     if not name and (where or watch or changes):
         raise Failure("which table? give its name", USAGE)
-    if where and not (index and equals):
-        raise Failure(f"--where is {where!r}, must be INDEX=VALUE", USAGE)
+    if where and not (field and equals):
+        raise Failure(f"--where is {where!r}, must be FIELD=VALUE", USAGE)
     async with via.connect(filtered=True) as client:
         if not name:
-            found = [asdict(one) for one in await client.ask(Tables())]
+            found = [asdict(one) for one in await client.look(Listing.tables)]
             via.show(found, summary(found))
-            return
-        async with aclosing(_updates(client, Watch(name, index, value))) as updates:
-            first = await anext(updates)
-            if not (watch or changes):
-                via.show(first["rows"], _rows(first["rows"]))
-                return
-            _print(first, as_json=via.json)
-            for _ in range(changes) if changes else count():
-                _print(await anext(updates), as_json=via.json)
+        elif not (watch or changes):
+            rows, _ = await read_rows(client, name, field, value)
+            via.show(rows, _rows(rows))
+        else:
+            async with aclosing(_updates(watch_rows(client, name, field, value))) as updates:
+                for _ in range(1 + changes) if changes else count():
+                    _print(await anext(updates), as_json=via.json)
 
 
 def summary(tables: Sequence[Mapping[str, Any]]) -> Table:
@@ -77,34 +72,18 @@ def summary(tables: Sequence[Mapping[str, Any]]) -> Table:
     return Table(("table", "feature", "rows", "indexes"), rows, empty)
 
 
-async def _updates(client: catalog.Catalog, start: Watch) -> AsyncGenerator[dict[str, Any], None]:
-    """Yield all rows, then each change. All rows come again if the changes cannot be told."""
-    request, source = start, None
-    while True:
-        update = await _ask(client, request)
-        delta, items = update.delta, for_json(update.delta.items.decoded(PLAIN))
-        if delta.since is None:
-            source = update.epoch, update.permissions
-            yield {"kind": "view", "index": delta.index, "rows": items}
-        elif source != (update.epoch, update.permissions):  # another cluster, or other rights
-            request = start
-            continue
-        else:
-            for change in items:
-                yield change
-        request = evolve(start, after=delta.index)
-
-
-async def _ask(client: catalog.Catalog, request: Watch) -> Any:
-    try:
-        return await client.ask(request)
-    except ProtocolError as error:
-        if f"the limit is {MESSAGE_BYTES_MAX}" not in str(error):
-            raise
-        raise Failure(
-            f"the rows take more than the {MESSAGE_BYTES_MAX // 2**20} MiB of one answer: select "
-            f"fewer with --where INDEX=VALUE; `catalog table` lists the indexes"
-        ) from error
+async def _updates(results: AsyncIterator[dict[str, Any]]) -> AsyncGenerator[dict[str, Any], None]:
+    """Yield all rows of the first result, and then how each result differs from the one before."""
+    known = await anext(results)
+    yield {"kind": "view", "rows": list(known.values())}
+    async for rows in results:
+        for key, row in rows.items():
+            if key not in known or known[key] != row:
+                yield {"kind": "updated" if key in known else "added", "row": row}
+        for key, row in known.items():
+            if key not in rows:
+                yield {"kind": "removed", "row": row}
+        known = rows
 
 
 def _print(update: dict[str, Any], *, as_json: bool) -> None:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Any, Literal, TypeAlias
+from functools import partial
+from typing import Any, Literal, TypeAlias, TypeVar
 
 import trio
-from attrs import evolve, frozen
+from attrs import frozen
 
 import catalog
-from catalog.extend import QueryRequest
+from catalog.node.lookups import Lookups
 from catalog.registry.keys.values import KeyChange
-from catalog.features.services.queries import Checks, Nodes, Services
 from catalog.registry.services.values import View
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
@@ -28,8 +28,9 @@ from catalog_agent.cli.queries import (
     reason,
 )
 from catalog_agent.exit_status import USAGE, Failure
-from catalog_agent.features.events.requests import Events
+from catalog_agent.features.events import UserEvents
 
+T = TypeVar("T")
 Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]
 UNNAMED = ("services", "nodes", "checks")
 """The watch types that take no name."""
@@ -143,10 +144,10 @@ async def watch_keys(
 
 async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Update, None]:
     """Yield each event from now on."""
-    known = await client.ask(Events(name))
+    known = await client.call(UserEvents.list, name)
     seen = {one.id for one in known.events}
     while True:
-        known = await _ask_until_answered(client, Events(name, after=known.index))
+        known = await _next(partial(client.call, UserEvents.list, name), known.index)
         for one in known.events:
             if one.id not in seen:
                 text = f"{one.name}  {one.payload.decode(errors='replace')}"
@@ -156,29 +157,32 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Upd
 
 async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update, None]:
     """Yield all services, nodes or checks, and again whenever one of them changes."""
-    reads: dict[str, QueryRequest[Any]] = {
-        "services": Services(),
-        "nodes": Nodes(),
-        "checks": Checks(),
+    reads: dict[str, Any] = {
+        "services": Lookups.services,
+        "nodes": Lookups.nodes,
+        "checks": Lookups.checks,
     }
-    read, shown, first = reads[kind], None, True
+
+    async def read(after: int | None) -> catalog.Reply[Any]:
+        return await client.call(reads[kind], options=catalog.ReadOptions(after=after))
+
+    reply, shown, first = await read(None), None, True
     while True:
-        reply = await (client.ask(read) if first else _ask_until_answered(client, read))
         if first or reply.value != shown:
             lines = () if first else (_now(f"{kind} have changed"),)
             value = {"kind": kind, "index": reply.index, kind: _plain(kind, reply.value)}
             yield Update(value, lines, *_table(kind, reply.value), first=first)
         shown, first = reply.value, False
-        read = evolve(read, after=reply.index)
+        reply = await _next(read, reply.index)
 
 
-async def _ask_until_answered(client: catalog.Catalog, read: Events | QueryRequest[Any]) -> Any:
+async def _next(read: Callable[[int | None], Awaitable[T]], after: int | None) -> T:
     """Ask for the next change; while the agent or the servers are away, wait for their return."""
     while True:
         try:
-            return await client.ask(read)
+            return await read(after)
         except catalog.Unavailable:
-            read = evolve(read, after=None)  # after a restart, the index may begin anew
+            after = None  # after a restart, the index may begin anew
             await trio.sleep(RETRY_SECONDS)
 
 

@@ -9,7 +9,7 @@ import trio
 from attrs import define, field
 
 import catalog
-from catalog.members import AgentInfo, Info
+from catalog.operator import AgentInfo, AgentStatus
 from catalog_agent.demo.processes import Child, ChildDied, Supervisor
 from catalog_agent.demo.scene import Scene, ServerState
 from catalog_agent.demo.site import Site, free_address
@@ -150,7 +150,7 @@ class Cluster:
             leader = await self.wait_leader()
             with contextlib.suppress(catalog.CatalogError, OSError):
                 async with catalog.connect(leader.address) as client:
-                    self._note(leader, await client.ask(Info()))
+                    self._note(leader, await client.call(AgentStatus.info))
                 if leader is self.leader():
                     return leader
             await trio.sleep(LOOK_SECONDS)
@@ -181,7 +181,7 @@ class Cluster:
                 async with catalog.connect(agent.address) as client:
                     while True:
                         with trio.fail_after(ANSWER_SECONDS):
-                            self._note(agent, await client.ask(Info()))
+                            self._note(agent, await client.call(AgentStatus.info))
                         await trio.sleep(LOOK_SECONDS)
             except (catalog.CatalogError, OSError, trio.TooSlowError):
                 await trio.sleep(LOOK_SECONDS)

@@ -6,7 +6,7 @@ import trio
 from attrs import define, field
 
 import catalog
-from catalog.wan.requests import Datacenters
+from catalog.operator import Wan
 from catalog_agent.demo.cluster import Cluster
 from catalog_agent.demo.load import Ledger, Writer
 from catalog_agent.demo.processes import Child, Supervisor
@@ -78,7 +78,7 @@ class Datacenter:
         """Wait until it knows all servers of this many data centres."""
         async with catalog.connect(self.address, wait=True) as client:
             while True:
-                found = await client.ask(Datacenters())
+                found = await client.call(Wan.datacenters)
                 if [len(one.servers) for one in found] == [self.cluster.size] * count:
                     return
                 await trio.sleep(LOOK_SECONDS)

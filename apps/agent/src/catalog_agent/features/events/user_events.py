@@ -5,52 +5,57 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from random import Random
 from uuid import UUID
 
 import trio
 from attrs import Factory, define
 
 import rumor
-from catalog import Overloaded, ProtocolError, Unavailable
-from catalog.extend import Part, answers
-from catalog.node.local.registrar import Registrar
-from catalog.registry.services.values import Service
-from catalog_agent.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent
+from catalog import (
+    WRITE,
+    Caller,
+    Need,
+    Overloaded,
+    ProtocolError,
+    Service,
+    Unavailable,
+    needs,
+    offered,
+)
+from catalog.servers.options import WAIT_SECONDS_MAX
+from catalog_agent.features.events.values import EVENTS_MAX, Event, EventList
 from catalog_agent.patterns import Pattern
 from rumor.core.messages import UserEvent
-
-if TYPE_CHECKING:
-    from catalog import RunningNode
-
 
 log = logging.getLogger("catalog")
 
 
 @define(eq=False)
-class UserEvents(Part):
-    """The latest events."""
+class UserEvents:
+    """The latest events, which an agent offers."""
 
     _gossip: rumor.Agent
     _services: Callable[[], Mapping[str, Service]]
-    _new_id: Callable[[], UUID]
+    _random: Random
     _events: deque[Event] = Factory(lambda: deque(maxlen=EVENTS_MAX))
     _index: int = 0
     _wakeup: trio.Event = Factory(trio.Event)
 
-    @classmethod
-    def of(cls, node: RunningNode) -> UserEvents:
-        """Return the part for a node. Without registrations, no event for a service reaches it."""
-        registrar = node.find_part(Registrar)
-        return cls(
-            node.gossip,
-            dict if registrar is None else lambda: registrar.local.services,
-            lambda: UUID(int=node.random.getrandbits(128), version=4),
-        )
+    @offered(any_datacenter=True, repeatable=False)
+    @needs(lambda _self, name: Need("event", WRITE, name))
+    async def fire(
+        self,
+        _caller: Caller,
+        name: str,
+        payload: bytes = b"",
+        node: str = "",
+        service: str = "",
+        tag: str = "",
+    ) -> Event:
+        """Send an event to all agents, or to those that match the patterns; see `Event`.
 
-    @answers(FireEvent)
-    async def fire(self, request: FireEvent) -> Event:
-        """Send an event to all agents.
+        Name, payload and patterns have at most about 500 bytes together.
 
         Raises:
             ValueError: the event is too large; it was not sent.
@@ -58,15 +63,8 @@ class UserEvents(Part):
             Unavailable: this agent has left the cluster; the event was not sent.
 
         """
-        event = Event(
-            str(self._new_id()),
-            request.name,
-            request.payload,
-            request.node,
-            request.service,
-            request.tag,
-            0,
-        )
+        event_id = str(UUID(int=self._random.getrandbits(128), version=4))
+        event = Event(event_id, name, payload, node, service, tag)
         try:
             await self._gossip.broadcast(event.name, event.to_payload())
         except rumor.EventTooLarge as error:
@@ -77,19 +75,26 @@ class UserEvents(Part):
             raise Unavailable(str(error)) from error
         return event
 
-    @answers(Events)
-    async def list(self, request: Events) -> EventList:
-        """Return the events with a name, or all; wait while the index is equal to `after`."""
-        if request.after is not None:
-            with trio.move_on_after(request.wait):
-                while self._index == request.after:
-                    await self._wakeup.wait()
-        found = (event for event in self._events if request.name in ("", event.name))
+    @offered(any_datacenter=True)
+    @needs()
+    async def list(
+        self,
+        _caller: Caller,
+        name: str = "",
+        after: int | None = None,
+        wait: float = WAIT_SECONDS_MAX,
+    ) -> EventList:
+        """Return the events with a name, or all. Wait up to `wait` s while the index is `after`."""
+        with trio.move_on_after(min(wait, WAIT_SECONDS_MAX)):
+            while self._index == after:
+                await self._wakeup.wait()
+        found = (event for event in self._events if name in ("", event.name))
         return EventList(tuple(found), self._index)
 
-    async def run(self) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Receive events until cancelled."""
         async with self._gossip.subscribe(records=False) as news:
+            task_status.started()
             async for one in news:
                 if isinstance(one, UserEvent):
                     self._take(one)

@@ -1,4 +1,4 @@
-"""An overview for servers that lack this feature, such as those of `catalog.open_catalog`."""
+"""An overview for agents that offer none, such as those of `catalog.open_catalog`."""
 
 from __future__ import annotations
 
@@ -9,27 +9,27 @@ from typing import Final
 import trio
 
 from catalog import Catalog, Consistency, Instance, ProtocolError, Status
-from catalog.cluster.operator import Peers
-from catalog.extend import MemberHealth
+from catalog.cluster.operator import Operator
+from catalog.members import MemberHealth
 from catalog.registry.services.checks import worst
-from catalog.features.services.queries import Nodes
-from catalog_agent.features.history.overview import failing_first, member_problems, summarize
-from catalog_agent.features.history.requests import (
+from catalog_agent.features.history.summaries import failing_first, member_problems, summarize
+from catalog_agent.features.history.values import (
     NodeSummary,
-    Overview,
     OverviewReport,
+    Problem,
     ServiceSummary,
 )
-from catalog_agent.features.history.values import Problem
 from quorumkit.addresses import parse_address
 
 POLL_SECONDS: Final = 2.0
 
 
-async def poll_overview(catalog: Catalog, request: Overview) -> OverviewReport:
-    """Make an overview without events from ordinary requests, which the caller's token limits."""
-    await trio.sleep(min(request.wait_seconds, POLL_SECONDS))
-    members, peers = await catalog.members(), (await catalog.ask(Peers(Consistency.STALE))).peers
+async def poll_overview(
+    catalog: Catalog, last_version: str = "", wait: float = 5.0
+) -> OverviewReport:
+    """Make an overview without events from ordinary calls, which the caller's token limits."""
+    await trio.sleep(min(wait, POLL_SECONDS) if last_version else 0)
+    members, peers = await catalog.members(), (await catalog.call(Operator.peers, stale=True)).peers
     leader = next((one.name for one in peers if one.leader), None)
     problems = [] if leader else [Problem("leader", Status.CRITICAL, "there is no leader", "")]
     nodes = []
@@ -63,7 +63,7 @@ async def poll_overview(catalog: Catalog, request: Overview) -> OverviewReport:
 async def _services(catalog: Catalog) -> tuple[ServiceSummary, ...]:
     by_name: dict[str, list[Instance]] = {}
     with suppress(ProtocolError):  # the servers of a custom registry may have no services
-        for node in await catalog.read(Nodes(), consistency=Consistency.STALE):
+        for node in await catalog.nodes(consistency=Consistency.STALE):
             for instance in node.instances:
                 by_name.setdefault(instance.service.name, []).append(instance)
     return tuple(summarize(name, instances) for name, instances in by_name.items())

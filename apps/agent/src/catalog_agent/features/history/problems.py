@@ -8,24 +8,19 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 from attrs import define
 
 import rumor
-from catalog import CatalogError
-from catalog.extend import Ask, Part
-from catalog.registry.services.checks import Status
-from catalog_agent.features.history.requests import AGENT_PROBLEMS_MAX, ReportAgent
-from catalog_agent.features.history.values import Problem
-
-if TYPE_CHECKING:
-    from catalog import RunningNode
-    from quorumkit.certificates import CertificateExpiry
-
+from catalog import CatalogError, Status
+from catalog.servers.servers import Servers
+from catalog_agent.features.history.part import History
+from catalog_agent.features.history.values import AGENT_PROBLEMS_MAX, Problem
+from quorumkit.certificates import CertificateExpiry
 
 log = logging.getLogger("catalog")
 
@@ -43,29 +38,16 @@ LOST_PROBES_MIN: Final = 3
 
 
 @define(eq=False)
-class ProblemReports(Part):
+class ProblemReports:
     """Sends this agent's problems to the leader when they change."""
 
     _gossip: rumor.Agent
-    _ask: Ask
+    _servers: Callable[[], Servers]
     _directory: Path | None
     _started: float
     """The start of the agent, in seconds since 1970."""
     _certificates: CertificateExpiry
     _problems: tuple[Problem, ...] = ()
-
-    @classmethod
-    def of(cls, node: RunningNode) -> Part:
-        """Return the part for a node; without servers there is nobody to report to."""
-        if node.config.serverless:
-            return Part()
-        return cls(
-            node.gossip,
-            node.ask_as_agent,
-            node.config.data_dir,
-            node.wall_clock(),
-            node.certificates,
-        )
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
@@ -86,11 +68,10 @@ class ProblemReports(Part):
             await self._send((*await self._disk(), crash))
 
     async def _send(self, problems: tuple[Problem, ...]) -> bool:
-        started_ms = round(self._started * 1000)
-        report = ReportAgent(self._gossip.name, started_ms, problems[:AGENT_PROBLEMS_MAX])
+        report = self._gossip.name, round(self._started * 1000), problems[:AGENT_PROBLEMS_MAX]
         try:
-            return await self._ask(report)
-        except CatalogError as error:
+            return await self._servers().do(History.report_agent, *report)
+        except (CatalogError, TypeError, ValueError) as error:  # the servers may lack the history
             log.debug("the problems of this agent were not reported: %s", error)
             return False
 

@@ -1,4 +1,4 @@
-"""The cluster's history: its events, and the commands that record what the log does not show.
+"""The values of the cluster's history and of its overview.
 
 Times are milliseconds since 1970 by the leader's clock.
 """
@@ -11,12 +11,14 @@ from typing import Final, TypeAlias
 
 from attrs import field, frozen
 
+from catalog.limits import check_name, check_optional_name, check_text
 from catalog.registry.services.checks import Status
 from catalog.registry.services.values import Instance
-from catalog.limits import check_name, check_optional_name, check_text
+from catalog.registry.sessions.values import SessionRecord
 
 TEXT_CHARS_MAX: Final = 300
 """Causes and problems are cut to this length."""
+AGENT_PROBLEMS_MAX: Final = 8
 
 
 class HistoryKind(enum.Enum):
@@ -96,6 +98,77 @@ class Problem:
     service: str = field(default="", validator=check_optional_name)
 
 
+@frozen
+class NodeSummary:
+    """A node in the overview."""
+
+    name: str
+    address: str
+    role: str
+    """Server, client or external."""
+    health: str
+    """A value of `MemberHealth`; empty for an external node."""
+    status: Status
+    """The most severe status of its problems."""
+    started_ms: int | None
+    """The start of its agent, by the agent's clock."""
+    vector: tuple[float, ...]
+    """Its network coordinate in seconds; empty before the first measurement."""
+    port: int | None = None
+    """The port of its agent; `None` if gossip does not know the node."""
+
+
+@frozen
+class ServiceSummary:
+    """A service in the overview, with the number of its instances by status."""
+
+    name: str
+    passing: int
+    warning: int
+    critical: int
+    tags: tuple[str, ...]
+    """The first few, in alphabetical order."""
+    cause: str
+    """The reason why its worst instance fails, and which others fail; empty if none does."""
+
+
+@frozen
+class OverviewReport:
+    """The state of a data centre as one server sees it. Lists have failing items first."""
+
+    version: str
+    """Changes with the overview. It is no index, since the loss of the leader writes no entry."""
+    datacenter: str
+    time_ms: int
+    leader: str | None
+    term: int
+    nodes: tuple[NodeSummary, ...]
+    services: tuple[ServiceSummary, ...]
+    problems: tuple[Problem, ...]
+    events: tuple[HistoryEvent, ...]
+    """The latest few."""
+    raft_event: HistoryEvent | None
+    """The last election or change of the Raft configuration."""
+    operator: bool
+    """True if the caller may also call `Operator.health`."""
+    serverless: bool = False
+    """True if the cluster has no servers on purpose, and so no leader and no history."""
+    failure_tolerance: int | None = None
+    """The number of voters that may still fail without stopping writes; `None`: no leader."""
+
+
+@frozen
+class LockHolder:
+    """A key that a session holds."""
+
+    key: str
+    session: SessionRecord
+    since_ms: int | None
+    """`None` if the lock comes from a restored snapshot."""
+    ends_ms: int | None
+    """The time at which the session expires unless it is renewed; `None` if it has no TTL."""
+
+
 MayRead: TypeAlias = Callable[[str, str], bool]
 """See `Caller.may_read`. Results are filtered before they are counted or cut, because numbers would
 reveal hidden items."""
@@ -105,7 +178,7 @@ def is_visible(event: HistoryEvent, may_read: MayRead) -> bool:
     """Return whether a caller may read an event."""
     match event.kind:
         case HistoryKind.RAFT:
-            return True  # the Raft configuration is public, see `Peers`
+            return True  # the Raft configuration is public, see `Operator.peers`
         case HistoryKind.LOCK:
             return may_read("key", event.key) and may_read("session", event.node)
         case HistoryKind.NODE:

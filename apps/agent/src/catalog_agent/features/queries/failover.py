@@ -10,91 +10,141 @@ A query that waits for a change only waits for changes in its own data centre.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 from attrs import evolve
 
-from catalog import CatalogError, Reply
+from catalog import (
+    Caller,
+    CatalogError,
+    Instance,
+    NoPath,
+    PermissionDenied,
+    ReadOptions,
+    Reply,
+    RunningNode,
+    needs,
+    offered,
+)
 from catalog.members import MemberHealth
-from catalog.errors import NoPath
-from catalog.extend import HIDDEN, Ask, Handler, Part, Request, answers
-from catalog.rpc.codec import unpacked
+from catalog.needs import HIDDEN
+from catalog.servers.options import CURRENT
 from catalog.unchecked import evolve_unchecked
-from catalog.wan.requests import Datacenter, Datacenters
-from catalog_agent.features.queries.requests import ExecuteQuery, RunQuery
-from catalog_agent.features.queries.table import QUERY_TABLE
+from catalog.wan.view import Datacenter
+from catalog_agent.features.queries.part import Queries
 from catalog_agent.features.queries.values import Failover, QueryResult
-
-if TYPE_CHECKING:
-    from catalog import RunningNode, RunningServer
-
+from catalog_agent.features.server_calls import ServerCalls
 
 log = logging.getLogger("catalog")
 
 T = TypeVar("T")
+ListDatacenters: TypeAlias = Callable[[], Awaitable[tuple[Datacenter, ...]]]
+RunThere: TypeAlias = Callable[[str], Awaitable[Reply[tuple[Instance, ...]]]]
+"""Returns the instances that a query selects in the data centre with this name."""
 
 TRY_SECONDS_MAX: Final = 2.0
 """Limit for the answer of one data centre: several round trips around half the world."""
 
 
-async def execute(
-    request: ExecuteQuery,
-    *,
-    here: Ask,
-    anywhere: Ask,
-    datacenter: str,
-    random: Random,
-    token_of: Callable[[str], str] = lambda _query: "",
-) -> Reply[QueryResult | None]:
-    """Execute a prepared query.
+class QueryExecution:
+    """Executes prepared queries. A server does the work, because only it gets their tokens."""
 
-    Args:
-        request: the query; its consistency applies in all data centres.
-        here: sends requests to the servers of this data centre.
-        anywhere: sends requests to the data centre that they name.
-        datacenter: the name of this data centre.
-        random: shuffles the instances unless they are sorted by distance.
-        token_of: returns the token of the query with an ID, which results do not contain.
+    def __init__(self, node: RunningNode) -> None:
+        self._node, self._calls = node, ServerCalls(node)
 
-    Raises:
-        NoPath: no instance was found, and a data centre that may have one did not answer.
+    @offered(any_datacenter=True)
+    @needs()
+    async def execute(
+        self,
+        caller: Caller,
+        name: str,
+        options: ReadOptions = CURRENT,
+        *,
+        near: str = "",
+        address: str = "",
+        agent: str = "",
+        forward: bool = True,
+    ) -> Reply[QueryResult | None]:
+        """Return the instances that the query's own token may read, or else the caller's.
 
-    """
-    reply: Reply[QueryResult | None] = await here(request)
-    if reply.value is None:
-        return reply
-    result = evolve(reply.value, datacenter=datacenter)
-    failover = result.query.service.failover
-    if not result.instances and failover != Failover():
-        there = RunQuery(
-            result.query.service,
-            consistency=request.consistency,
-            max_stale=request.max_stale,
-            acl_token=token_of(result.query.id) or request.acl_token,
+        Args:
+            caller: see `offered`.
+            name: an ID, a name, or a name that a template matches. Without a match, the value of
+                the reply is `None`.
+            options: their consistency applies in all data centres.
+            near: a node that replaces the query's own `near`.
+            address: the address of the node that `_ip` stands for.
+            agent: the node that `_agent` stands for; by default the agent that answers.
+            forward: false if an agent has passed the call on.
+
+        Raises:
+            NoPath: no instance was found, and a data centre that may have one did not answer.
+
+        """
+        node = self._node
+        reply: Reply[QueryResult | None]
+        order = {"near": near, "address": address, "agent": agent or node.name}
+        if node.server is None:
+            method = QueryExecution.execute
+            reply = await self._calls.ask(caller, method, name, options, forward=forward, **order)
+            return reply
+        reply = await node.server.servers.query(options, Queries.select, name, **order)
+        if reply.value is None:
+            return reply
+        query, reader = reply.value.query, caller
+        if query.token:
+            reader = await node.access.caller(query.token)
+            query = evolve_unchecked(query, token=HIDDEN)
+        reader.disclose()
+        shown = reader.visible(reply.value.instances) or ()
+        result = QueryResult(query, shown, reply.value.near, node.config.datacenter)
+        servers = node.servers.with_token(reader.token)
+        at_once = ReadOptions(options.consistency, max_stale=options.max_stale)
+        return await complete(
+            evolve_unchecked(reply, value=result, filtered=reader.filtered),
+            partial(node.wan.datacenters, caller),
+            lambda there: servers.at(there).query(at_once, Queries.run, query.service),
+            node.random,
         )
-        reply = await _fail_over(evolve(reply, value=result), there, anywhere)
-        assert reply.value is not None, "the query exists"
-        result = reply.value
-    if not result.near:
-        mixed = random.sample(result.instances, len(result.instances))
-        result = evolve(result, instances=tuple(mixed))
-    return evolve(reply, value=result)
 
 
-async def _fail_over(local: Reply[Any], there: RunQuery, ask: Ask) -> Reply[Any]:
+def result_of(reply: Reply[QueryResult | None]) -> QueryResult | None:
+    """Return the result of a query; raise `PermissionDenied` if all instances are hidden."""
+    result = reply.value
+    if reply.filtered and result is not None and not result.instances:
+        raise PermissionDenied(
+            "Permission denied: the token may not read the instances of this query; it needs "
+            "'service:read' on their name, and 'node:read' on their nodes"
+        )
+    return result
+
+
+async def complete(
+    reply: Reply[Any], datacenters: ListDatacenters, run: RunThere, random: Random
+) -> Reply[Any]:
+    """Fail over if the local result is empty, and shuffle the instances unless they are sorted."""
+    if not reply.value.instances and reply.value.query.service.failover != Failover():
+        reply = await _fail_over(reply, datacenters, run)
+    if (result := reply.value).near:
+        return reply
+    mixed = random.sample(result.instances, len(result.instances))
+    return evolve(reply, value=evolve(result, instances=tuple(mixed)))
+
+
+async def _fail_over(local: Reply[Any], datacenters: ListDatacenters, run: RunThere) -> Reply[Any]:
     """Return the local reply with the instances of the first other data centre that has any."""
-    result, failover, filtered = local.value, there.service.failover, local.filtered
-    known = await _soon(ask, Datacenters())
+    result, failover, filtered = local.value, local.value.query.service.failover, local.filtered
+    known = await _soon("here", datacenters)
     if known is None:
         raise NoPath("the query has no local instance, and the other data centres are not known")
     away = [one.name for one in _wanted(failover, known, result.datacenter) if _has_failed(one)]
     for tried, name in enumerate(candidates(failover, known, result.datacenter), 1):
         result = evolve(result, failovers=tried)
-        found = await _soon(ask, evolve(there, datacenter=name))
+        found = await _soon(name, partial(run, name))
         if found is None:
             away.append(name)
         elif found.value:
@@ -139,70 +189,11 @@ def _lives(datacenter: Datacenter) -> bool:
     return any(server.member.health.alive for server in datacenter.servers)
 
 
-async def _soon(ask: Ask, request: Request[T]) -> T | None:
-    """Return the result of a request; `None`: there is none in time."""
+async def _soon(where: str, ask: Callable[[], Awaitable[T]]) -> T | None:
+    """Return the answer of a data centre; `None`: there is none in time."""
     try:
         with trio.fail_after(TRY_SECONDS_MAX):
-            return await ask(request)
+            return await ask()
     except (CatalogError, trio.TooSlowError) as error:
-        where = request.datacenter or "here"
         log.info("a prepared query goes on without an answer from %s: %s", where, error)
         return None
-
-
-class QueryExecution(Part):
-    """Executes prepared queries; a server can also ask other data centres."""
-
-    def __init__(self, node: RunningNode) -> None:
-        self._node = node
-
-    def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
-        """Add failover to `ExecuteQuery`."""
-        return partial(self._execute, route) if kind is ExecuteQuery else route
-
-    async def _execute(self, route: Handler, request: ExecuteQuery) -> Any:
-        node = self._node
-        if not request.agent and not request.datacenter:  # coordinates are local to a data centre
-            request = evolve(request, agent=node.name)
-        if not node.config.server or node.is_elsewhere(request):
-            return await route(request)
-
-        async def here(one: Request[Any]) -> Any:
-            return unpacked(await route(one))
-
-        return await execute(
-            request,
-            here=here,
-            anywhere=node.relay,
-            token_of=self._token_of,
-            datacenter=node.config.datacenter,
-            random=node.random,
-        )
-
-    def _token_of(self, query_id: str) -> str:
-        server = self._node.server
-        query = None if server is None else server.db[QUERY_TABLE].get(query_id)
-        return "" if query is None else query.token
-
-
-class QueryPermissions(Part):
-    """Executes a query with the permissions of its own token, if it has one."""
-
-    def __init__(self, server: RunningServer) -> None:
-        self._server = server
-
-    @answers(ExecuteQuery)
-    async def execute(self, request: ExecuteQuery) -> Reply[QueryResult | None]:
-        """Return the instances that the token may read, and never the token itself."""
-        reply: Reply[QueryResult | None] = await self._server.replica.read(request)
-        if reply.value is None:
-            return reply
-        query, reader = reply.value.query, request.caller
-        if query.token:
-            reader = await self._server.node.guard.caller(evolve(request, acl_token=query.token))
-            query = evolve_unchecked(query, token=HIDDEN)
-        reader.disclose()
-        result = evolve_unchecked(
-            reply.value, query=query, instances=reader.visible(reply.value.instances)
-        )
-        return evolve_unchecked(reply, value=result, filtered=reader.filtered)

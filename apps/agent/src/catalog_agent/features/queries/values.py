@@ -1,6 +1,6 @@
 """Prepared queries: lookups that are stored in the catalog under a name.
 
-This module has the values; `catalog_agent.features.queries.table` stores and resolves them.
+This module has the values; `catalog_agent.features.queries.part` stores and resolves them.
 A query is executed by its ID or name. One with a template matches all names that start with its
 own, and can use the requested name in its fields: `${name.full}`,
 `${name.prefix}`, `${name.suffix}`, and `${match(0)}` with the groups of its regular expression.
@@ -16,9 +16,6 @@ from collections.abc import Mapping
 from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
-from catalog.extend import HIDDEN, WRITE, Caller, Need
-from catalog.registry.services.limits import check_tags
-from catalog.registry.services.values import Instance
 from catalog.limits import (
     check_name,
     check_names,
@@ -29,6 +26,9 @@ from catalog.limits import (
     seconds,
     strings,
 )
+from catalog.needs import HIDDEN, WRITE, Caller, Need
+from catalog.registry.services.limits import check_tags
+from catalog.registry.services.values import Instance
 from catalog.unchecked import evolve_unchecked
 from catalog_agent.patterns import check_pattern
 
@@ -88,8 +88,13 @@ class PreparedQuery:
     token: str = field(default="", repr=False, converter=clip, validator=check_text)
     """The secret of the token whose permissions apply when the query is executed. If it is
     empty, the caller's token applies."""
-    create_index: int = 0
-    modify_index: int = 0
+    create_index: int = field(default=0, eq=False)
+    modify_index: int = field(default=0, eq=False)
+
+    @property
+    def lower_name(self) -> str:
+        """Finds the query in any case."""
+        return self.name.lower()
 
     @property
     def is_template(self) -> bool:
