@@ -20,9 +20,9 @@ class Tuning:
         check_quorum: a leader that hears from no majority for an election timeout steps down, and
             servers that hear a leader ignore candidates. Together with `pre_vote` this keeps a
             partly connected cluster available.
-        stamp_interval: time without an entry after which the leader appends an empty one. If all
-            servers restart, cluster time loses at most this much of an idle period. None: never,
-            but `open_replica` uses 5 s if a command takes a `Moment`.
+        stamp_interval: time without an entry after which the leader appends an empty one, so that
+            cluster time survives a restart of all servers. Further pauses double, up to ten
+            minutes. None: never, but `open_replica` uses 5 s if a command takes a `Moment`.
         thrifty_after: after so many rounds, each within `commit_delay` of the one before, the
             leader sends rounds only to a majority. The other followers receive a batch after at
             most four times `commit_delay`. This saves messages and syncs; `commit_delay=0` disables

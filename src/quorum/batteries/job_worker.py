@@ -28,8 +28,11 @@ from quorumkit.nursery import background_tasks
 EARLIEST: Final = datetime(2026, 1, 1, tzinfo=UTC)
 """A clock that is before the year of this library's release cannot be right."""
 
-CHECK_IN_SECONDS: Final = 600.0
-"""The interval at which idle workers compare their clocks, and so show that they are alive."""
+CHECK_IN_SECONDS: Final = 3600.0
+"""The interval at which idle workers compare their clocks, and so show that they are alive.
+
+It is long because each comparison writes to the disks of all servers.
+"""
 
 POLL_SECONDS: Final = 1.0
 """The interval at which a worker looks whether its clock was set. That needs no request."""

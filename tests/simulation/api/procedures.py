@@ -336,7 +336,7 @@ async def change_leader_when_idle(world: World) -> None:
     await trio.sleep(random.uniform(10, 20))
     began, lost = trio.current_time(), 2 * world.config.heartbeat
     if random.random() < 0.3:
-        lost += 5.0  # the default of `Tuning.stamp_interval`
+        lost += 2.5 + (began - first_answered) / 2  # an idle leader stamps after 5, 15 and 35 s
         for host in await stop_all(world):
             host.start()
     else:

@@ -11,7 +11,8 @@ sources:
 1. Each AppendEntries carries the leader's time, even if it is only a heartbeat.
 2. Each vote carries the voter's time, because a candidate that has restarted has forgotten its own.
 3. With `Tuning.stamp_interval`, an idle leader appends no-op entries, so that the time survives a
-   restart of all servers.
+   restart of all servers. The pauses between them double, to spare the disks. Only a command sets a
+   deadline, so the time that such a restart loses is at most about half of a deadline's length.
 
 A server uses such a time only if it comes from the leader that appended the last entry of the
 server's log. The leader of another term may never have had that entry, and its clock may be far
@@ -20,8 +21,12 @@ ahead of the entry's stamp. Continuing from that clock could end a lease early.
 
 from __future__ import annotations
 
+from quorum.core.log import Log
 from quorum.core.messages import Kind, Term
 from quorum.core.state import State
+
+STAMP_SECONDS_MAX = 600.0
+"""The longest pause between the no-op entries of an idle leader."""
 
 
 def learn(state: State, term: Term, time: int) -> None:
@@ -42,10 +47,21 @@ def start(state: State) -> None:
 
 
 def stamp_if_idle(state: State) -> None:
-    """Append a no-op entry if the leader has appended nothing for `Tuning.stamp_interval`."""
+    """Append a no-op entry if the leader has appended nothing for a while."""
     interval = state.config.tuning.stamp_interval
     if interval is None or state.founding or state.is_handing_over:
         return
     is_idle = state.commit == state.log.last_index
-    if is_idle and state.stamp() - state.log.last_stamp >= interval * 1000:
+    seconds = (state.stamp() - state.log.last_stamp) / 1000
+    if is_idle and seconds >= interval and seconds >= _doubled_pause(state.log):
         state.append(Kind.NOOP, (b"",))
+
+
+def _doubled_pause(log: Log) -> float:
+    """Return twice the seconds before the last entry, if that is a no-op; otherwise 0."""
+    if log.last_index <= log.first:
+        return 0.0
+    pair = log.slice(log.last_index - 1, log.last_index + 1)
+    if pair.kinds[1] != Kind.NOOP:
+        return 0.0
+    return min(2 * (pair.stamps[1] - pair.stamps[0]) / 1000, STAMP_SECONDS_MAX)

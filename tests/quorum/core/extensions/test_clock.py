@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from quorum.config import Config, Tuning
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Persist
 from quorum.core.events import PeerStopped, Received, Recovered
 from quorum.core.messages import AppendEntries, Entries, Members, SnapshotMark, TimeoutNow
@@ -62,7 +62,7 @@ def test_a_candidate_that_has_restarted_takes_the_time_from_its_voters(make_grou
 
 
 def test_an_idle_leader_writes_its_time_only_if_asked(make_group):
-    """So a restart of all servers loses at most `stamp_interval`."""
+    """So a restart of all servers loses only a part of an idle period."""
     silent, stamping = (
         idle_group(make_group),
         make_group(config=Config(tuning=Tuning(stamp_interval=5.0))),
@@ -71,8 +71,22 @@ def test_an_idle_leader_writes_its_time_only_if_asked(make_group):
     stamping.pass_time(30)
 
     assert last_stamp(silent, "b") < 2
-    assert 24.5 <= last_stamp(stamping, "b")
-    assert stamping.nodes["b"].statistics().last_index <= 9
+    assert 14.5 <= last_stamp(stamping, "b")
+
+
+def test_an_idle_leader_writes_ever_more_rarely_until_the_next_command(make_group):
+    """A restart loses at most 5 s and half of the time since a command, and at most ten minutes."""
+    config = tuned(Config.wan(), stamp_interval=5.0)
+    group = make_group(config=config)
+    group.elect("a")
+    for _ in range(2):
+        group.propose("a", b"command")
+        group.pass_time(1)
+        began, first = last_stamp(group, "b"), group.nodes["b"].statistics().last_index
+        for idle in range(3, 2002, 2):
+            group.pass_time(2)
+            assert idle - (last_stamp(group, "b") - began) <= min(5 + idle / 2, 602)
+        assert group.nodes["b"].statistics().last_index - first <= 9
 
 
 def test_the_time_of_a_leader_without_our_last_entry_is_not_used(make_group):
