@@ -51,7 +51,9 @@ RAFT = [
     raft.InstallSnapshot(8, 1, raft.SnapshotMark(30, 5, 99, MEMBERS)),
     raft.TimeoutNow(8),
     raft.ReadIndex(8, 17),
+    raft.ReadIndex(8, 17, wants_lease=True),
     raft.ReadIndexReply(8, 17, 43),
+    raft.ReadIndexReply(8, 17, 43, lease=0.5),
     raft.Forward(8, 18, (b"set", b"")),
     raft.Forward(8, 19, (MEMBERS.to_bytes(),), raft.Kind.MEMBERS, 7),
     raft.ForwardReply(8, 18, 44),
@@ -69,6 +71,7 @@ CLIENT = [
     [1, "propose", b"envelope"],
     [1, "propose", b"header", [b"call", b""]],
     [2, "read", bytes(protocol.READ_ID_BYTES), [b"query", b""]],
+    [2, "look", bytes(protocol.READ_ID_BYTES), [b"query"]],
     [2, "watch", b"query", b"", False, bytes(protocol.READ_ID_BYTES)],
     [2, "Unavailable", "no leader"],
 ]

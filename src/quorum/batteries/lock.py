@@ -366,12 +366,8 @@ class _LockReference:
 
     async def wait_for_turn(self, seconds: float) -> None:
         """Wait for this caller's turn, at most `seconds`, or until its place must be renewed."""
-        if self._ticket:
-            seconds = min(seconds, self.lease / 3, PLACE_SECONDS_MAX / 3)
-            answers = self._lock.watch(self._kind.is_turn_of, *self._names, self._ticket)
-        else:
-            seconds = min(seconds, PLACE_SECONDS_MAX)  # a long lease may give way to a short one
-            answers = self._lock.watch(self._kind.is_free, *self._names)
+        seconds = min(seconds, self.lease / 3, PLACE_SECONDS_MAX / 3)
+        answers = self._lock.watch(self._kind.is_turn_of, *self._names, self._ticket)
         with trio.move_on_after(seconds + EXPIRY_MARGIN), suppress(Indeterminate, Unavailable):
             async for is_turn in answers:
                 if is_turn:
@@ -421,20 +417,9 @@ class _LockReference:
                 await self._lock.do_or_undo(send, _leave_as_it_is)
 
     async def _try(self, lock: Any) -> tuple[int, float, int]:
-        """Make one attempt; see `Lock.acquire_in_turn` for the result.
-
-        A cluster whose recorded schemas lack the queue refuses `acquire_in_turn`, and its waiters
-        race. So `acquire` is tried first. A leader of quorumkit 0.4 keeps such older schemas.
-        """
-        kind, names, terms = self._kind, self._names, (self._holder, self.lease)
-        if self._ticket:
-            token, left, ticket = await lock.do(kind.acquire_in_turn, *names, self._ticket, *terms)
-            return token, left, ticket
-        token, left = await lock.do(kind.acquire, *names, *terms)
-        ticket = 0
-        if not token:
-            with suppress(TypeError, ValueError):
-                token, left, ticket = await lock.do(kind.acquire_in_turn, *names, 0, *terms)
+        """Make one attempt; see `Lock.acquire_in_turn` for the result."""
+        arguments = *self._names, self._ticket, self._holder, self.lease
+        token, left, ticket = await lock.do(self._kind.acquire_in_turn, *arguments)
         return token, left, ticket
 
     async def _give_back(self, lock: Any, result: tuple[int, float, int]) -> None:

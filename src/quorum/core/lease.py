@@ -136,8 +136,7 @@ def update_length(state: State) -> None:
 def _wanted_length(state: State) -> float:
     """Return the shortest `Config.read_lease` of all members.
 
-    A server of 0.4 reports 0, so it is never sent a length, which it could not read. A member that
-    has not answered this leader counts with the present length.
+    A member that has not answered this leader counts with the present length.
     """
     present = state.log.members.read_lease
     reported = [present if it.read_lease is None else it.read_lease for it in state.peers.values()]

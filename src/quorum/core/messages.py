@@ -269,7 +269,7 @@ class Members:
             "server_ids": self.server_ids,
             "voters": self.voters,
         }
-        if self.read_lease:  # 0.4 refuses this field, so it cannot lead a cluster that has leases
+        if self.read_lease:  # the field is optional, also in the files of 0.5
             fields["read_lease"] = self.read_lease
         return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 

@@ -57,7 +57,7 @@ class OwnAddress:
         listens_everywhere = self.listen is not None and self.listen[0] in WILDCARDS
         known = list(reversed(self._confirmed))
         if self.given and self.given == self.listen and not listens_everywhere:
-            known.append(self.given)  # this needs no probe, which servers of 0.4 do not send
+            known.append(self.given)  # this needs no probe
         if listens_everywhere and stored and not (is_ip_address(stored[0]) or is_local(stored)):
             known.append(stored)  # DNS may be late, and a name outlasts the IP address of today
         return min(

@@ -94,7 +94,7 @@ class Purpose(IntEnum):
     MESSAGES = 0
     SNAPSHOT = 1
     PROBE = 2
-    """One frame follows, with the address that was dialled. Servers of 0.4 are never probed."""
+    """One frame follows, with the address that was dialled."""
 
 
 @frozen
@@ -137,22 +137,19 @@ _APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
 _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
 _FORWARD, _FORWARD_REPLY, _CONFIRM_LEADER, _CONFIRM_REPLY = 9, 10, 11, 12
 _DIGESTS = 13
-_LEASE_REQUEST, _LEASE_GRANT = 14, 15
-"""A `ReadIndex` and its reply with a lease. They are sent only when no member runs 0.4."""
 _HELLO, _CHUNK = 0x40, 0x41
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
-_APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQ8xQ")  # only 0.4 uses the skipped bytes
+_APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQQ")
 _APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQIdQ")
 _CONFIRM_BODY = struct.Struct("<BBQQ")
 _REQUEST_VOTE_BODY = struct.Struct("<BBQQQBB")
 _VOTE_REPLY_BODY = struct.Struct("<BBQBBBQ")
 _INSTALL_SNAPSHOT_BODY = struct.Struct("<BBQQ")
 _TIMEOUT_NOW_BODY = struct.Struct("<BBQ")
-_READ_INDEX_BODY = struct.Struct("<BBQQ")
-_READ_INDEX_REPLY_BODY = struct.Struct("<BBQQBQ")
-_LEASE_GRANT_BODY = struct.Struct("<BBQQQd")
+_READ_INDEX_BODY = struct.Struct("<BBQQB")
+_READ_INDEX_REPLY_BODY = struct.Struct("<BBQQBQd")
 _FORWARD_BODY = struct.Struct("<BBQQBBQ")
 _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
 _DIGESTS_BODY = struct.Struct("<BBQHHBQ")
@@ -202,7 +199,7 @@ def _encode(message: Message) -> bytes:
         return _APPEND_REPLY_BODY.pack(
             VERSION, _APPEND_REPLY, message.term, message.round, message.match is not None,
             message.match or 0, message.hint_index, message.hint_term, message.version,
-            -(message.read_lease or inf), message.release,
+            message.read_lease, message.release,
         )  # fmt: skip
     match message:
         case RequestVote(term, index, last_term, pre_vote, disrupt):
@@ -217,13 +214,10 @@ def _encode(message: Message) -> bytes:
         case TimeoutNow(term):
             return _TIMEOUT_NOW_BODY.pack(VERSION, _TIMEOUT_NOW, term)
         case ReadIndex(term, context, wants_lease):
-            type_ = _LEASE_REQUEST if wants_lease else _READ_INDEX
-            return _READ_INDEX_BODY.pack(VERSION, type_, term, context)
-        case ReadIndexReply(term, context, index, lease) if lease:
-            return _LEASE_GRANT_BODY.pack(VERSION, _LEASE_GRANT, term, context, index, lease)
-        case ReadIndexReply(term, context, index):
-            optional = (index is not None, index or 0)
-            return _READ_INDEX_REPLY_BODY.pack(VERSION, _READ_INDEX_REPLY, term, context, *optional)
+            return _READ_INDEX_BODY.pack(VERSION, _READ_INDEX, term, context, wants_lease)
+        case ReadIndexReply(term, context, index, lease):
+            answer = (index is not None, index or 0, lease)
+            return _READ_INDEX_REPLY_BODY.pack(VERSION, _READ_INDEX_REPLY, term, context, *answer)
         case Forward(term, context, commands, kind, expected):
             count = len(commands)
             run = Entries(1, (0,) * count, (0,) * count, bytes(count), commands)
@@ -272,11 +266,8 @@ def _read_append_entries(data: bytes) -> AppendEntries:
 
 def _read_append_reply(data: bytes) -> AppendReply:
     numbers = _APPEND_REPLY_BODY.unpack(data)
-    _, _, term, round_, known, index, hint_index, hint_term, version, negated, release = numbers
-    # In this place 0.4 has the end of a promise not to vote: a positive time, or minus infinity.
-    # The length is negated, so that neither release mistakes the other's number for its own.
-    read_lease = -negated if -inf < negated < 0 else 0.0
-    match = _optional(known, index)
+    _, _, term, round_, known, index, hint_index, hint_term, version, lease, release = numbers
+    match, read_lease = _optional(known, index), _lease_length(lease)
     return AppendReply(term, round_, match, hint_index, hint_term, version, read_lease, release)
 
 
@@ -310,20 +301,16 @@ def _read_timeout_now(data: bytes) -> TimeoutNow:
 
 
 def _read_read_index(data: bytes) -> ReadIndex:
-    _, type_, term, context = _READ_INDEX_BODY.unpack(data)
-    return ReadIndex(term, context, wants_lease=type_ == _LEASE_REQUEST)
+    _, _, term, context, wants_lease = _READ_INDEX_BODY.unpack(data)
+    return ReadIndex(term, context, _boolean(wants_lease))
 
 
 def _read_read_index_reply(data: bytes) -> ReadIndexReply:
-    _, _, term, context, known, index = _READ_INDEX_REPLY_BODY.unpack(data)
-    return ReadIndexReply(term, context, _optional(known, index))
-
-
-def _read_lease_grant(data: bytes) -> ReadIndexReply:
-    _, _, term, context, index, lease = _LEASE_GRANT_BODY.unpack(data)
-    if not 0 < lease < inf:
-        raise ValueError(f"{lease} is not the length of a lease")
-    return ReadIndexReply(term, context, index, lease)
+    _, _, term, context, known, index, lease = _READ_INDEX_REPLY_BODY.unpack(data)
+    reply = ReadIndexReply(term, context, _optional(known, index), _lease_length(lease))
+    if lease and not known:
+        raise ValueError("a read that was refused has no lease")
+    return reply
 
 
 _READ_CHANGE: dict[int, Callable[[bytes], object]] = {
@@ -406,8 +393,6 @@ _READERS: dict[int, Callable[[bytes], Message]] = {
     _FORWARD: _read_forward,
     _FORWARD_REPLY: _read_forward_reply,
     _DIGESTS: _read_digests,
-    _LEASE_REQUEST: _read_read_index,
-    _LEASE_GRANT: _read_lease_grant,
 }
 
 
@@ -517,6 +502,12 @@ def _boolean(number: int) -> bool:
     if number > 1:
         raise ValueError(f"{number} is neither true nor false")
     return bool(number)
+
+
+def _lease_length(seconds: float) -> float:
+    if not 0 <= seconds < inf:
+        raise ValueError(f"{seconds} is not the length of a lease")
+    return seconds
 
 
 def _optional(known: int, number: int) -> int | None:

@@ -79,7 +79,7 @@ _IN_COLUMNS: Final = b"\x1d"
 """Begins such an answer. A digest of the result's schema and the column follow, in one list."""
 
 _WITH_MISMATCHES: Final = b"\x1c"
-"""Begins an answer of a `TolerantForm`. It is invalid CBOR, so that 0.4 cannot misread it."""
+"""Begins an answer of a `TolerantForm`. It is invalid CBOR, so no other answer begins so."""
 
 _MARK: Final = "__quorum_command__"
 

@@ -51,7 +51,7 @@ def failure_of(error: Exception) -> Failed:
 
 
 def details_for_client(failed: CommandFailed) -> bytes:
-    """Return the details, and the traceback as a second CBOR value, which 0.4 does not read."""
+    """Return the details, and the traceback as a second CBOR value."""
     if failed.details and isinstance(failed.__cause__, ServerTraceback):
         return failed.details + cbor2.dumps(str(failed.__cause__))
     return failed.details

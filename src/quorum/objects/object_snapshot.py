@@ -41,10 +41,7 @@ _CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
 """The deepest CBOR in a snapshot: a column of the deepest value, inside further columns."""
 
 _NUMBER: Final = b"\x1b"
-"""Begins a CBOR integer before the map: the number of the last call, once calls are numbered.
-
-It is not in the map, where 0.4 would overlook it and then give out lower fencing tokens.
-"""
+"""Begins a CBOR integer before the map: the number of the last call, once calls are numbered."""
 
 _STATE_KEY: Final = "state"
 

@@ -21,8 +21,8 @@ commands of its own is a part of the machine: in the log they are called `field.
 `quorum.objects.active_schema`). A new version calls the methods marked with `@migration`.
 
 **Numbers.** Calls share log entries, so `Moment.index` counts the calls. It counts all of them, or
-else adding a `Moment` to one command would change the numbers of the others. quorumkit 0.4 uses the
-log index instead. So numbering begins with an entry, once no server runs 0.4.
+else adding a `Moment` to one command would change the numbers of the others. Numbering begins with
+an entry. Calls before that entry get their log index, as they did in the logs that 0.5 has written.
 
 **A log entry with an unknown command or value** is never skipped, because this replica would
 diverge. The server takes the leader's state instead.
@@ -94,7 +94,7 @@ INLINE_VALUES_MAX = 4000
 """A state of more values is serialized outside the event loop, so that heartbeats continue."""
 
 NUMBERING = "the numbered calls of quorumkit 0.5 or later"
-"""The name in the entry that begins the numbering. A server of 0.4 stops there, and shows it."""
+"""The name in the entry that begins the numbering. Stored logs have it, so it never changes."""
 
 _DIGEST_FORMAT = b"columns"
 """Tells our digests from those of rows, which quorumkit 0.5 has recorded in its directories."""
@@ -328,7 +328,7 @@ class Replicated(StateMachine, Generic[S]):
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
         self.changes += 1
-        # Before the numbering, the entry may be one that 0.4 has applied without a `Moment`.
+        # Before the numbering, the entry may be one that 0.5 has applied without a `Moment`.
         index, stamp = VERSION_ENTRY.get() if self.number else (0, 0)
         self._migrate(self.state, self._next_moment(index, stamp), version)
         self._announce({EVERYTHING})
@@ -493,7 +493,7 @@ class Replicated(StateMachine, Generic[S]):
     ) -> bytes | WithoutResult:
         """Encode a result in the active schema if possible, since sessions store it."""
         try:
-            # All servers must have the same results, and 0.4 refuses those that need a label.
+            # A replay must give the results of 0.5, which labelled none before the numbering.
             data = command.encode_answer(result) if self.number else command.encode_result(result)
         except TypeError:
             # The error's text may differ between replicas, so it is not in the result.

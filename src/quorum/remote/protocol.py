@@ -46,20 +46,16 @@ VERSIONS: Final = Versions(3, 3)
 
 POLL_SECONDS: Final = 5.0
 """While watches wait, their server passes a read barrier this often. If that fails, so do they, and
-their clients go elsewhere. A client of 0.4 gets an answer after this time in any case."""
+their clients go elsewhere."""
 
 LONG_POLL_SECONDS: Final = 60.0
-LONG: Final = b"long"
-"""If this follows the ID of a watch, the server may hold it that long. One of 0.4 ignores it."""
+"""A server answers a waiting watch after this time, also if nothing has changed."""
 
 READ_ID_BYTES: Final = 16
 """The size of the random ID by which a server recognizes the repetition of a read."""
 
-STALE: Final = b"stale"
-"""Follows the ID of a read that needs no barrier."""
-
 AGE: Final = Struct(">d")
-"""Begins each answer to such a read: the age of the server's state, in seconds."""
+"""Begins each answer to a `look`, which needs no barrier: the age of the state, in seconds."""
 
 PART: Final = "part"
 

@@ -222,10 +222,13 @@ class Service:
         server = self._server
         if _is_batch(request):
             kind, header, calls = request
-            meter = call_meters(server)["read" if kind == "read" else "do"]
+            meter = call_meters(server)["do" if kind == "propose" else "read"]
             answers = Answers(number, partial(self._send, connection), meter)
             try:
-                await (self._read if kind == "read" else self._write)(header, calls, answers)
+                if kind == "propose":
+                    await self._write(header, calls, answers)
+                else:
+                    await self._read(header, calls, answers, is_stale=kind == "look")
             except Exception as error:
                 answers.count_failure(calls, error)
                 raise
@@ -305,7 +308,7 @@ class Service:
 
     def _members(self) -> bytes:
         """Encode the members for a client, with the addresses that only the links know."""
-        members = evolve(self._server.statistics().members, read_lease=0.0)  # 0.4 cannot read it
+        members = self._server.statistics().members
         known = self._links.peer_addresses if isinstance(self._links, TcpLinks) else {}
         addresses = {name: known[name] for name in members.everyone if name in known}
         return evolve(members, addresses=(addresses | dict(members.addresses)).items()).to_bytes()
@@ -385,9 +388,10 @@ class Service:
             raise TypeError(_unreadable(name, error)) from error
         return Write(path, command, (), arguments, self._gate.caller_of(token))
 
-    async def _read(self, read_id: bytes, calls: list[bytes], answers: Answers) -> None:
+    async def _read(
+        self, read_id: bytes, calls: list[bytes], answers: Answers, *, is_stale: bool
+    ) -> None:
         """Answer a batch of queries after one read barrier; concurrently if `in_thread`."""
-        is_stale = read_id[protocol.READ_ID_BYTES :] == protocol.STALE
         look = self._look_with_age if is_stale else self._look
 
         async def answer(position: int, call: bytes) -> None:
@@ -451,9 +455,7 @@ class Service:
         query = self._query(call)
         await self._server.read_barrier()
         if wait:
-            is_long = read_id[protocol.READ_ID_BYTES :] == protocol.LONG
-            seconds = protocol.LONG_POLL_SECONDS if is_long else protocol.POLL_SECONDS
-            with trio.move_on_after(seconds) as poll, self._watchers.waiting():
+            with trio.move_on_after(protocol.LONG_POLL_SECONDS) as poll, self._watchers.waiting():
                 if update := await self._watches.wait(call, query, seen):
                     self._check_memory()  # one entry can wake many watchers at once
                     return update.answer
@@ -569,12 +571,12 @@ def _show(state: object, caller: str, field: str) -> Any:
 
 
 def _is_batch(request: list[Any]) -> bool:
-    """Return whether a request is `["propose" or "read", a header, the calls]`."""
+    """Return whether a request is `["propose", "read" or "look", a header, the calls]`."""
     if tuple(map(type, request)) != (str, bytes, list):  # a `match` takes ten times as long
         return False
     kind, _, calls = request
     is_valid = len(calls) <= BATCH_CALLS_MAX and set(map(type, calls)) == {bytes}
-    return is_valid and kind in ("propose", "read")
+    return is_valid and kind in ("propose", "read", "look")
 
 
 def _decode_call(data: bytes) -> tuple[str, str, dict[str, Any], bytes | None, bool]:

@@ -1,7 +1,7 @@
 """The record of what a server has applied, with which it checks its replay after a crash. No I/O.
 
     progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests
-               length u32 · CRC-32 u32 · agreed index u64, which 0.4 ignores; one sector in all
+               length u32 · CRC-32 u32 · agreed index u64; one sector in all
     code       length u32 · CRC-32 u32 · JSON: the server ID, the code's identity, a difference
 
 The progress is overwritten before each answer, and synced a little later. So it survives a crash of
@@ -72,7 +72,7 @@ def pack_record(
     """Encode a whole record."""
     fields = {
         "server_id": server_id,
-        "code": {"": code},  # 0.4 has a checksum for each command here
+        "code": {"": code},  # the layout of 0.5
         "has_triggers": has_triggers,
         "difference": difference and astuple(difference),
     }
@@ -90,12 +90,9 @@ def unpack_record(data: bytes) -> AppliedRecord | None:
             Digest(index, state if has_state else b"", 0, results, encoding)
             for index, results, encoding, has_state, state in rows
         ]
+        agreed = int.from_bytes(_unsealed(data[_HEAD.size + len(progress) :]), "little")
     except (ValueError, struct.error):
         return None
-    try:
-        agreed = int.from_bytes(_unsealed(data[_HEAD.size + len(progress) :]), "little")
-    except ValueError:
-        agreed = 0  # 0.4 has left the end of a longer progress here
     digests.sort(key=lambda digest: digest.index)
     code = sum(described["code"].values())
     # A server that crashed right after it was outvoted has only the flag.

@@ -35,7 +35,7 @@ class Waiter(Future):
         self._task = task = current_task()
         task.custom_sleep_data = self
         # `wait` is not a coroutine itself, because that would make each request 5 % slower.
-        return wait_task_rescheduled(_abort)
+        return wait_task_rescheduled(_abort)  # noqa: ASYNC105 - the caller awaits it
 
     def _complete(self, result: Any) -> None:
         # This repeats the logic of the base class, to save one function call for each result.
@@ -66,7 +66,7 @@ class SharedWaiter(SharedFuture):
         task = current_task()
         task.custom_sleep_data = self
         self._tasks.append(task)
-        return wait_task_rescheduled(_abort)
+        return wait_task_rescheduled(_abort)  # noqa: ASYNC105 - the caller awaits it
 
     def settle(self, result: object) -> None:
         """Give this result to all callers."""

@@ -90,7 +90,7 @@ A leader calls it at each heartbeat, and a voter without a leader within two ele
 ORDER_TIMEOUTS = 6
 """Election timeouts for which a server that has caught up expects the leader to order a digest.
 
-A periodic one would only delay that. But a leader of 0.4 orders none.
+A periodic one would only delay that. The limit keeps it from waiting for ever.
 """
 
 

@@ -233,8 +233,8 @@ class Server:
         once, by a learner. See `add_member` for the errors.
 
         A server that restarts under its name rejoins without this call, also with an empty disk or
-        at another address. Only if it knows no member's address, or servers of 0.4 are left, pass
-        its name as both `old` and `new` to tell the cluster where it is.
+        at another address. Only if it knows no member's address, pass its name as both `old` and
+        `new` to tell the cluster where it is.
         """
         return await self._exchange_members(old, new, address)
 

@@ -3,22 +3,17 @@
 import asyncio
 import logging
 import queue
-from collections.abc import Iterator
-from typing import Any
 
 import pytest
 import trio
-from attrs import define
 
 from quorum import (
-    NOW,
     Members,
     MemoryNetwork,
     MemoryStorage,
     Moment,
     aio,
     blocking,
-    command,
     open_replica,
 )
 from quorum.batteries import LeaseLost, Lock, Locks, hold, leading
@@ -114,43 +109,6 @@ def test_dead_waiters_do_not_accumulate_behind_a_lasting_holder():
         lock.acquire_in_turn(0, "a worker that dies", 15.0, Moment(index, 60.0 * index))
 
     assert [99] == list(lock.waiters)
-
-
-@define
-class LockWithoutQueue:
-    """The fields and commands of `Lock` in the older schemas that a leader of 0.4 keeps."""
-
-    token: int = 0
-    holder: str = ""
-    until: float = 0.0
-    recovered_at: float | None = None
-
-    @command
-    def acquire(self, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
-        if self.token and at.time < self.until:
-            return 0, self.until - at.time
-        self.token, self.holder, self.until = at.index, holder, at.time + lease
-        return self.token, 0.0
-
-    renew, release = Lock.renew, Lock.release
-
-
-async def test_locks_work_while_a_server_has_no_queue(autojump_clock):
-    """The waiters race then, and the states of both releases stay equal."""
-    states: Iterator[Any] = iter([LockWithoutQueue(), Lock(), Lock()])
-    turns = []
-
-    async def work(name):
-        async with hold(cluster.replicas[name]):
-            turns.append(name)
-            await trio.sleep(3)
-            turns.append(name)
-
-    async with open_cluster(states.__next__) as cluster, trio.open_nursery() as nursery:
-        nursery.start_soon(work, "n2")
-        nursery.start_soon(work, "n3")
-
-    assert turns in (["n2", "n2", "n3", "n3"], ["n3", "n3", "n2", "n2"])
 
 
 def test_a_lost_lock_is_released_when_its_asyncio_block_has_ended():

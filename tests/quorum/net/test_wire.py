@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 import tracemalloc
 
 import pytest
@@ -147,12 +146,12 @@ def test_decode_undoes_encode(message: Message) -> None:
     assert type(message) is type(decoded)
 
 
-def test_a_promise_of_0_4_and_the_length_of_a_lease_are_not_confused() -> None:
-    """They have the same place in a reply. To 0.4, a length is a promise that has ended."""
-    data = encode(AppendReply(7, 3, 43, read_lease=0.1))
-    promise = data.replace(struct.pack("<d", -0.1), struct.pack("<d", 0.45))
-
-    assert AppendReply(7, 3, 43, read_lease=0.0) == decode(promise)
+@pytest.mark.parametrize("seconds", [-1.0, float("inf"), float("nan")])
+def test_a_lease_of_an_impossible_length_is_refused(seconds: float) -> None:
+    """Its holder would read for ever, or its leader would never commit again."""
+    for message in (AppendReply(7, 3, 43, read_lease=seconds), ReadIndexReply(7, 3, 43, seconds)):
+        with pytest.raises(ProtocolError, match="length of a lease"):
+            decode(encode(message))
 
 
 def test_the_length_of_leases_is_in_the_mark_of_a_snapshot() -> None:
@@ -212,7 +211,7 @@ def test_nothing_is_coerced() -> None:
     with pytest.raises(ProtocolError, match="neither true nor false"):
         decode(bytes(reply))
     absent = bytearray(encode(ReadIndexReply(8, 17, None)))
-    absent[-1] = 1
+    absent[-9] = 1  # the index ends before the length of the lease
     with pytest.raises(ProtocolError, match="absent"):
         decode(bytes(absent))
 

@@ -169,8 +169,8 @@ def last_result(machine, *payloads):
     return machine.apply(Entries(1, (1,) * count, (0,) * count, bytes(count), payloads))[-1]
 
 
-def test_a_mismatched_result_is_refused_while_a_server_may_run_release_0_4():
-    """That server refuses it, and the comparison would take other results for a fault."""
+def test_a_mismatched_result_is_refused_before_the_numbering():
+    """So it was in the logs of 0.5, whose replay must give the same results."""
     log = encode(Shop.place_badly, supported=True), encode(Shop.take_last)
     assert isinstance(last_result(Replicated(Shop()), *log), WithoutResult)
 

@@ -244,8 +244,6 @@ class ClientCore:
             return request
         if request.operation in (READ, WATCH):
             request.read_id = self._random.randbytes(protocol.READ_ID_BYTES)
-            if calls[0].is_stale:
-                request.read_id += protocol.STALE
             if request.operation == WATCH:
                 request.is_long_poll = bool(calls[0].data[1]) and request.view.is_connected
         (self._unnumbered if request.operation == WRITE else self._queue).append(request)

@@ -59,7 +59,7 @@ class Greeting:
     why_not_ready: str
     """For `quorum status`: the server's release in words, and `Readiness.why`."""
     unconnected: tuple[NodeId, ...] = ()
-    """The voters that the server does not reach. One of 0.4 or of a registry names none."""
+    """The voters that the server does not reach."""
     why_not_saved: str = ""
     """See `Statistics.why_not_saved`."""
 
@@ -207,10 +207,11 @@ def _read_greeting(result: object) -> Greeting:
         case _:
             raise ProtocolError("its handshake is invalid")
     match rest:
-        case [str(server), str() | None as leader, bool(room), str(release), str(why), *added]:
-            unconnected = tuple(added[0]) if added and isinstance(added[0], list) else ()
-            known = Members.from_bytes(members)
-            not_saved = str(added[1]) if len(added) > 1 else ""
-            return Greeting(known, server, leader, room, release, why, unconnected, not_saved)
+        case [
+            str(server), str() | None as leader, bool(room), str(release), str(why),
+            list(unconnected), str(not_saved), *_,
+        ]:  # fmt: skip
+            status = release, why, tuple(unconnected), not_saved
+            return Greeting(Members.from_bytes(members), server, leader, room, *status)
         case _:
-            raise ProtocolError("its release of quorumkit is too old: upgrade it to 0.4 first")
+            raise ProtocolError("its handshake is invalid")

@@ -12,7 +12,6 @@ from quorum.errors import ClusterRecovered, CommandFailed
 from quorum.objects.batch_format import CALL_OVERHEAD_BYTES, GAP
 from quorum.objects.failures import as_own_type
 from quorum.remote.core.cluster import View
-from quorum.remote.protocol import LONG
 
 if TYPE_CHECKING:
     from quorum.objects.commands import CommandMethod
@@ -117,6 +116,7 @@ class ClientRequest:
     def __init__(self, calls: list[RemoteCall[Any]], deadline: float) -> None:
         first = calls[0]
         self.operation, self.view, self.writes = first.operation, first.view, first.writes
+        self.is_stale = first.is_stale
         self.calls: list[RemoteCall[Any] | None] = list(calls)
         """The calls by their position in the batch; None for a call that has ended or left."""
         self.waiting = len(calls)
@@ -144,11 +144,11 @@ class ClientRequest:
         if self.is_batch:
             calls = [GAP if call is None else call.data for call in self.calls]
             if self.session is None:
-                return "read", self.read_id, calls
+                return "look" if self.is_stale else "read", self.read_id, calls
             return "propose", self.session.header(self.sequence), calls
         (call,) = filter(None, self.calls)
         if self.operation == WATCH:
-            return "watch", *call.data, self.is_long_poll, self.read_id + LONG
+            return "watch", *call.data, self.is_long_poll, self.read_id
         if self.operation == "change":
             return "change", *call.data, self.in_doubt
         return self.operation, *call.data
