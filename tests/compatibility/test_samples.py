@@ -8,15 +8,18 @@ import pytest
 import trio
 
 import catalog
+import quorum
 import rumor.snapshot
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
 from catalog.rpc.frames import Frame
 from quorum import MachineFailed
+from quorum.batteries import Schedules, every
 from quorum.cli.app import main
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
+from tests.compatibility.conftest import unpacked
 from tests.compatibility.write_samples import (
     SECOND_KEY,
     SHOPS,
@@ -58,6 +61,27 @@ async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, name, 
     async with open_shop(release, name) as shop:
         await shop.do(kind.sell, "fig", 5)
         assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(kind.sales)
+
+
+@pytest.mark.parametrize("name", ["schedules-stopped", "schedules-crashed"])
+async def test_schedules_of_0_5_continue(tmp_path, name):
+    """The real 0.5.0 ran a job before a snapshot and after it. Its class had one more field."""
+    directory, has_run = unpacked("0.5", tmp_path) / name, trio.Event()
+
+    async def job(_run):
+        has_run.set()
+
+    def open_schedules():
+        storage = quorum.JournalStorage(directory, node="a", cluster="shop")
+        links = quorum.MemoryNetwork().link("a")
+        return quorum.open_replica("a", Schedules(), storage=storage, links=links)
+
+    async with open_schedules() as schedules:
+        assert 2 == (await schedules.read(Schedules.jobs))["invoices"].successes
+        async with every(schedules, 0.1, job, name="invoices"):
+            await has_run.wait()
+    async with open_schedules() as schedules:
+        assert 2 < (await schedules.read(Schedules.jobs))["invoices"].successes
 
 
 @pytest.mark.long
