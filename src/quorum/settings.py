@@ -29,11 +29,12 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
-import trio
 from attrs import Attribute, field, frozen
 from attrs.converters import to_bool
 
 from quorum.config import Config
+from quorum.core.events import Recovered
+from quorum.core.log import Log
 from quorum.core.messages import Members, NodeId, check_name
 from quorum.errors import ConfigError
 from quorum.net.addresses import is_local
@@ -41,7 +42,7 @@ from quorum.net.tcp import TcpLinks
 from quorum.net.tls import Tls, choose_tls
 from quorum.remote.joining import Joiner, check_seeds
 from quorum.storage.disk import RealDisk
-from quorum.storage.founding import forget_init, is_new, stored_members, wants_to_found
+from quorum.storage.founding import forget_init, is_new, wants_to_found
 from quorum.storage.journal_files import first_opening
 from quorum.storage.journal_storage import JournalStorage
 from quorum.trio.server import Server
@@ -183,12 +184,7 @@ class Settings:
 
     def parts(self, *, await_founders: bool = False) -> Parts:
         """Return new arguments for `open_server`; see `TcpLinks`. No file is opened yet."""
-        storage = JournalStorage(
-            self.directory,
-            node=self.name,
-            cluster=self.cluster,
-            members=self._founders(),
-        )
+        storage = _CheckedJournal(self, self._founders())
         links = TcpLinks(
             self.name,
             self.cluster,
@@ -212,14 +208,9 @@ class Settings:
         return None
 
     async def check_cluster(self) -> None:
-        """Raise `ConfigError` if the server would have no cluster, or another one than `join`.
-
-        Call this before `parts`, so that a server of the wrong cluster never answers anything.
-        """
+        """Raise `ConfigError` if the server would have no cluster. Call this before `parts`."""
         if self.join:
-            ours = await trio.to_thread.run_sync(stored_members, self.directory)
-            tls = choose_tls(self.tls, self.secret, self.secret_file)
-            if await check_seeds(self.join, tls, ours):
+            if wants_to_found(self.directory) and await _check_seeds(self, Members()):
                 forget_init(self.directory)  # a cluster exists already
         # A server that was given a name may wait to be added.
         elif self.name == self.listen and is_new(self.directory) and self._founders() is None:
@@ -247,6 +238,30 @@ class Settings:
                 f"cluster already runs without a secret, use `--insecure`, `insecure=True` or "
                 f"QUORUM_INSECURE=1"
             )
+
+
+class _CheckedJournal(JournalStorage):
+    """Refuses to load for another cluster than that of `join`, so its server answers nothing."""
+
+    def __init__(self, settings: Settings, founders: Members | None) -> None:
+        super().__init__(
+            settings.directory, node=settings.name, cluster=settings.cluster, members=founders
+        )
+        self._settings = settings
+
+    async def load(self) -> Recovered:
+        """See `JournalStorage.load`. Also raises `ConfigError`."""
+        found = await super().load()
+        if self._settings.join:
+            ours = Log(found.mark, found.entries, found.base_term).members
+            if ours.cluster_id:
+                await _check_seeds(self._settings, ours)
+        return found
+
+
+async def _check_seeds(settings: Settings, ours: Members) -> bool:
+    tls = choose_tls(settings.tls, settings.secret, settings.secret_file)
+    return await check_seeds(settings.join, tls, ours)
 
 
 def load_settings(

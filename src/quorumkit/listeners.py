@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from quorumkit.addresses import WILDCARDS, Address, is_ip_address, is_localhost
-from quorumkit.streams import TlsStream, raw_stream
+from quorumkit.streams import TlsStream
 from quorumkit.system import open_socket
 
 log = logging.getLogger("quorumkit")
@@ -65,10 +65,13 @@ def plain_host(host: str) -> str:
     return host.removeprefix(MAPPED) if "." in host else host
 
 
-def peer_host(stream: trio.SocketStream | TlsStream, default: str = "nowhere") -> str:
-    """Return the address of the other end, or `default` for a broken stream or a Unix socket."""
+def peer_host(stream: trio.abc.Stream, default: str = "nowhere") -> str:
+    """Return the IP address of the other end, or `default` if the stream has none or is broken."""
+    raw = stream.raw if isinstance(stream, TlsStream) else stream
+    if not isinstance(raw, trio.SocketStream):
+        return default
     try:
-        address = raw_stream(stream).socket.getpeername()
+        address = raw.socket.getpeername()
     except OSError:
         return default
     return plain_host(address[0]) if isinstance(address, tuple) else default

@@ -119,7 +119,7 @@ def leader_always_right(patch):
     patch.setattr(comparison, "_right_states", _leaders_state)
 
 
-def _leaders_state(state, states, _encoding):
+def _leaders_state(state, states, _of_majority, _encoding):
     return {states[state.leader]} if state.leader in states else set()
 
 

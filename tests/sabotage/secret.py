@@ -50,10 +50,10 @@ def removed_server_joins_again(patch):
 def stray_server_starts(patch):
     """A server asks its seeds for their cluster only when it already serves."""
 
-    async def sabotaged(_settings):
-        pass
+    async def sabotaged(*_arguments):
+        return False
 
-    patch.setattr(Settings, "check_cluster", sabotaged)
+    patch.setattr("quorum.settings.check_seeds", sabotaged)
 
 
 CREDENTIALS = "tests/project/test_credentials.py::"

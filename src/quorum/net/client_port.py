@@ -106,8 +106,7 @@ class ClientPort:
     async def _serve(self, raw: trio.SocketStream, serve: Serve) -> None:
         stream: Stream = raw
         names = None
-        host = peer_host(raw) if isinstance(raw, trio.SocketStream) else ""
-        with self.handshakes.limited(host, HANDSHAKE_TIMEOUT):
+        with self.handshakes.limited(peer_host(raw), HANDSHAKE_TIMEOUT):
             await raw.receive_some(len(PREFIX))
             if self._tls is None:
                 await read_magic(raw, len(MAGIC))

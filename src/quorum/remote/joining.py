@@ -126,10 +126,11 @@ class Joiner:
         ((address, greeting),) = answers.items()
         if not isinstance(greeting, Greeting):
             raise ConnectionError(greeting)
-        if not greeting.server or not greeting.members.cluster_id:
-            raise ConnectionError("that server belongs to no cluster yet; see `quorum init --help`")
-        if cluster.id and greeting.server == self._server.id:
+        has_cluster = bool(greeting.members.cluster_id)
+        if greeting.server == self._server.id and (cluster.id or not has_cluster):
             return  # all machines may have the same seeds
+        if not greeting.server or not has_cluster:
+            raise ConnectionError("that server belongs to no cluster yet")
         own_address = await self._links.announcer.address_towards(greeting.server, address)
         if greeting.leader is not None:  # otherwise the addresses that it stores may be outdated
             cluster.learn(greeting.members)

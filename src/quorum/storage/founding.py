@@ -7,12 +7,11 @@ not found a second cluster, although its settings are the same.
 from __future__ import annotations
 
 import os
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from quorum.core.log import Log
-from quorum.core.messages import Members
 from quorum.errors import AlreadyFounded, ConfigError, StorageError
 from quorum.storage.disk import RealDisk
 from quorum.storage.journal_files import first_opening, read_segments
@@ -62,14 +61,6 @@ def is_new(directory: Path) -> bool:
         return not any(name.startswith("journal-") for name in RealDisk().names(directory))
     except OSError as error:
         return isinstance(error, FileNotFoundError)
-
-
-def stored_members(directory: Path) -> Members:
-    """Return the members in the journal, or none. The storage reports errors, under its lock."""
-    with suppress(StorageError, OSError, ValueError):
-        if (log := _stored_log(directory)) is not None:
-            return log.members
-    return Members()
 
 
 def _stored_log(directory: Path) -> Log | None:

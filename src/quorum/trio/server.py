@@ -609,9 +609,10 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
         log_event(
             WARNING,
             "waiting",
-            "%(server)s has no members, and no leader has contacted it. To found a cluster, "
-            "stop one server, run `quorum init` on its directory, and start it again. To join "
-            "one, give it a `join` that it can reach, or call `add_member` in that cluster",
+            "%(server)s has no members, and no leader has contacted it. If its cluster exists, "
+            "give it a `join` that it can reach, or call `add_member` in that cluster. Only if the "
+            "cluster has never run, stop one server, run `quorum init` on its directory, and start "
+            "it again; at any other time, that founds a second cluster",
             server=statistics.id,
         )
     elif not statistics.removed:  # a removed server has already logged why it has no leader

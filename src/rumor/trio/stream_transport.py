@@ -110,9 +110,8 @@ class StreamTransport:
         traffic = self._traffic
         if len(self._serving) >= self._config.tuning.exchanges_max:
             traffic.streams_refused += 1  # an older one makes room
-        host = peer_host(stream) if isinstance(stream, trio.SocketStream) else ""
         try:
-            with self._serving.limited(host, self._config.tuning.stream_timeout):
+            with self._serving.limited(peer_host(stream), self._config.tuning.stream_timeout):
                 async with stream:
                     await self._serve(stream)
                     traffic.streams_served += 1

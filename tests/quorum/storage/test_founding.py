@@ -11,6 +11,7 @@ from quorum.core.extensions.lineage import recovered_id
 from quorum.remote import joining
 from quorum.remote.core.connection import Greeting
 from quorum.storage.founding import INIT_FILE
+from quorum.storage.recovery import recover
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.replica.test_join import site  # noqa: F401 - a fixture
 from tests.quorum.trio.site import NAMES, QUICK
@@ -59,6 +60,27 @@ async def test_all_servers_have_the_same_join_and_one_is_initialized(site, caplo
     assert site.running["n1"].server.statistics().members.voters == ()
     await start(site, "n2", "n3")
     await site.wait_whole(site.members)
+
+
+async def test_a_joiner_whose_cluster_is_down_is_not_told_to_found_one(site, caplog):
+    """It has lost its disk, and is among its own seeds, as is another new server."""
+    await start(site, "n1", "n2")
+    failures = lambda: [one for one in caplog.records if getattr(one, "event", "") == "join_failed"]
+    await wait_until(lambda: any("no cluster yet" in one.message for one in failures()))
+
+    assert not [one for one in failures() if "init" in one.message]
+    assert not [one for one in failures() if one.address == site.members[one.server]]
+
+
+async def test_a_start_with_join_reads_the_journal_once(site, monkeypatch):
+    """A long journal takes seconds."""
+    await start_alone(site, "n1")
+    await site.stop("n1")
+    replays = Mock(wraps=recover)
+    monkeypatch.setattr("quorum.storage.founding.recover", replays)
+    monkeypatch.setattr("quorum.storage.journal_files.recover", replays)
+    async with serve(site, "n1", join=site.members.values()):
+        assert replays.call_count == 1
 
 
 async def test_a_server_that_others_can_reach_founds_nothing_by_itself(site):

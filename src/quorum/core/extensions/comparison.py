@@ -216,7 +216,8 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
     states = {name: digest.state for name, digest in digests.items()}
     if not state.outvoted:
         states[state.id] = ours.state
-    candidates = _right_states(state, states, ours.format)
+    of_majority = _state_of_majority(state, states)
+    candidates = _right_states(state, states, of_majority, ours.format)
     if not candidates:
         return
     comparison.decided = index
@@ -226,15 +227,17 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
         _agree(state, index, sorted(name for name in states if states[name] != ours.state))
     elif not state.outvoted:
         _differ(state, index, sorted(name for name in states if states[name] in candidates))
-    if _state_of_majority(state, states):
+    if of_majority:
         comparison.is_chosen = False
 
 
-def _right_states(state: State, states: dict[NodeId, bytes], encoding: int) -> set[bytes]:
+def _right_states(
+    state: State, states: dict[NodeId, bytes], of_majority: bytes | None, encoding: int
+) -> set[bytes]:
     """Return the right one of the jury's states; several in a tie; none if it is too early."""
     comparison, members = state.comparison, state.log.members
-    if right := _state_of_majority(state, states):
-        return {right}
+    if of_majority:
+        return {of_majority}
     rows = comparison.others | {state.id: _own_row(state)}
     if chosen := {each for name, each in states.items() if rows[name].is_chosen}:
         return chosen
