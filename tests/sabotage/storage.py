@@ -7,7 +7,7 @@ from quorum.storage.journal_files import JournalFiles
 from quorum.storage.record_format import Tail, judge_tail
 from quorum.storage.replay import Replay
 from quorum.storage.segment_writer import SegmentWriter
-from quorum.testing.faulty_disk import FaultyDisk, _FaultyFile
+from tests.quorum.storage.faulty_disk import FaultyDisk, _FaultyFile
 from tests.sabotage.rows import Named, broken
 
 CRASHES = "tests/quorum/storage/test_crashes.py::"

@@ -9,7 +9,7 @@ import pytest
 from rumor.core.effects import SendReply
 from rumor.core.events import RequestReceived
 from rumor.core.messages import Leave, Push, Suspect
-from rumor.testing.bench import Bench, only
+from tests.rumor.core.bench import Bench, only
 from tests.simulation.gossip.scenarios.partition import is_whole
 from tests.simulation.gossip.world import World
 

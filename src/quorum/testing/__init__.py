@@ -17,13 +17,12 @@ releases can run together. `open_cluster` runs real servers in memory, for tests
 applications.
 
 Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK_CHECKS`.
-`FaultyDisk` simulates disk faults. See `docs/reference/simulations.md`.
+See `docs/reference/simulations.md`.
 """
 
 from quorum.testing.client import Client
 from quorum.testing.cluster import Cluster, open_cluster
 from quorum.testing.determinism import check_machine
-from quorum.testing.faulty_disk import FaultyDisk, PowerCut
 from quorum.testing.link_checks import LINK_CHECKS, LinkCheck
 from quorum.testing.link_cluster import LinkFactory
 from quorum.testing.simulation import simulate
@@ -36,10 +35,8 @@ __all__ = [
     "STORAGE_CHECKS",
     "Client",
     "Cluster",
-    "FaultyDisk",
     "LinkCheck",
     "LinkFactory",
-    "PowerCut",
     "SimulationFailed",
     "StorageCheck",
     "StorageFactory",

@@ -25,14 +25,13 @@ cut off and come back, in virtual time and from a seed::
     def test_presence():
         simulate(Presence, outcome=everybody_is_seen)
 
-`MemoryNetwork` is for tests of your own under trio's `MockClock`; `Bench` drives one member's core
-by hand. `PORT_CHECKS` tests a transport of your own. See `docs/reference/simulations.md`.
+`MemoryNetwork` is for tests of your own under trio's `MockClock`. `PORT_CHECKS` tests a transport
+of your own. See `docs/reference/simulations.md`.
 """
 
 from quorumkit.simulation.seeds import SimulationFailed
-from rumor.testing.bench import Bench
 from rumor.testing.port_checks import PORT_CHECKS
 from rumor.testing.simulation import Application, simulate
 from rumor.trio.memory import MemoryNetwork
 
-__all__ = ["PORT_CHECKS", "Application", "Bench", "MemoryNetwork", "SimulationFailed", "simulate"]
+__all__ = ["PORT_CHECKS", "Application", "MemoryNetwork", "SimulationFailed", "simulate"]

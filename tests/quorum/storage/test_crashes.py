@@ -21,8 +21,8 @@ from quorum.core.messages import Entries, Kind, Members, SnapshotMark
 from quorum.errors import CorruptJournal, DiskFull, StorageError
 from quorum.storage.journal_files import JournalFiles, Layout
 from quorum.storage.replay import Outline, Replay
-from quorum.testing import FaultyDisk, PowerCut
 from quorum.testing.storages import entries, write
+from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 
 PLACE = Path("/journal")
 LAYOUT = Layout(PLACE, "n1", "test", segment_bytes=700, fill_bytes=512)

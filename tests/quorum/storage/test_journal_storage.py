@@ -22,9 +22,9 @@ from quorum.storage import CHUNK_BYTES, SPARE_SNAPSHOTS_MAX, journal_storage, se
 from quorum.storage.disk import RealDisk
 from quorum.storage.journal_storage import PROBE_WRITES, SHORT_ENTRIES, JournalStorage
 from quorum.storage.worker_thread import WorkerThread
-from quorum.testing import FaultyDisk, PowerCut
 from quorum.testing.storages import entries, write
 from quorumkit import system
+from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 
 MARK = SnapshotMark(2, 1, 10)
 

@@ -14,8 +14,8 @@ from quorum.core.events import Recovered
 from quorum.core.messages import Entry, SnapshotMark
 from quorum.storage.journal_files import JournalFiles, Layout
 from quorum.storage.replay import Outline, Replay
-from quorum.testing import FaultyDisk
 from quorum.testing.storages import entries, write
+from tests.quorum.storage.faulty_disk import FaultyDisk
 
 PLACE = Path("/journal")
 

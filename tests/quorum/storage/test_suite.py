@@ -10,7 +10,8 @@ from attrs import evolve
 
 from quorum.storage.journal_storage import JournalStorage
 from quorum.storage.memory_storage import MemoryStorage
-from quorum.testing import STORAGE_CHECKS, FaultyDisk, StorageCheck, StorageFactory, storages
+from quorum.testing import STORAGE_CHECKS, StorageCheck, StorageFactory, storages
+from tests.quorum.storage.faulty_disk import FaultyDisk
 
 MODES: dict[str, dict[str, Any]] = {
     "thread": {},

@@ -21,8 +21,8 @@ from quorum import (
 )
 from quorum.core.effects import Persist
 from quorum.core.messages import Entries
-from quorum.testing import FaultyDisk
 from tests.quorum.disk_cluster import FileJournal
+from tests.quorum.storage.faulty_disk import FaultyDisk
 
 SPACE = 400_000
 QUICK = Config(heartbeat=0.02, election_timeout=0.1)

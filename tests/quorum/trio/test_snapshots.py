@@ -28,7 +28,7 @@ from quorum import (
 from quorum.config import Tuning, tuned
 from quorum.core import Entry
 from quorum.storage import Storage
-from quorum.testing import FaultyDisk
+from tests.quorum.storage.faulty_disk import FaultyDisk
 
 ALONE = Members(voters=("ann",))
 CONFIG = Config(

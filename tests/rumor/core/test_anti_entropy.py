@@ -38,8 +38,8 @@ from rumor.core.messages import (
     Version,
 )
 from rumor.core.swim import Swim
-from rumor.testing.bench import Bench, address_of, alive, only
 from rumor.wire.codec import encode
+from tests.rumor.core.bench import Bench, address_of, alive, only
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 

@@ -14,7 +14,7 @@ from rumor.core.messages import (
     Alive,
     Health,
 )
-from rumor.testing.bench import Bench, address_of, gossip_in, notifications
+from tests.rumor.core.bench import Bench, address_of, gossip_in, notifications
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 

@@ -22,7 +22,7 @@ from rumor.core.coordinates import (
 )
 from rumor.core.effects import Send
 from rumor.core.messages import COORDINATE_DIMENSIONS, Ack, Coordinate, Ping, PingRequest
-from rumor.testing.bench import Bench, address_of, only
+from tests.rumor.core.bench import Bench, address_of, only
 from tests.simulation.gossip.scenarios.coordinates import DRIFT_MAX, NETS, drift, settle
 
 

@@ -8,7 +8,7 @@ from rumor.config import Config
 from rumor.core.effects import Failed, Joined, Recovered, Send, SendReply, SendRequest, Suspected
 from rumor.core.events import ReplyReceived, RequestReceived
 from rumor.core.messages import Alive, Compare, Dead, Digest, Health, Push, Suspect
-from rumor.testing.bench import Bench, address_of, alive, gossip_in, notifications, only
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 CALM = Config(exchange_interval=1e6, reconnect_interval=1e6)
 SHORTEST = 4.0

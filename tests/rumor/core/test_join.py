@@ -21,7 +21,7 @@ from rumor.core.messages import (
     Refused,
     Same,
 )
-from rumor.testing.bench import Bench, address_of, only
+from tests.rumor.core.bench import Bench, address_of, only
 
 QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
 """Timers of a join only."""

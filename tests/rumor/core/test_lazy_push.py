@@ -10,7 +10,7 @@ from rumor.core.events import BroadcastRequested, ReplyReceived, RequestFailed, 
 from rumor.core.messages import Ack, Gossip, IHave, Ping, Push, Query, UserEvent
 from rumor.core.state import MEMBERS_MIN
 from rumor.core.suspicion import transmit_limit
-from rumor.testing.bench import SOMEWHERE, Bench, address_of, gossip_in, only
+from tests.rumor.core.bench import SOMEWHERE, Bench, address_of, gossip_in, only
 
 QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6)
 EVENT = UserEvent(7, "z", 0, 1, "deploy", b"v2")

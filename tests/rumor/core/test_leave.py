@@ -9,7 +9,7 @@ from rumor.core.coordinates import ORIGIN
 from rumor.core.effects import Completed, Effect, Left, Send, SendRequest
 from rumor.core.events import ForceLeaveRequested, LeaveRequested, MetaChanged
 from rumor.core.messages import Ack, Dead, Gossip, Health, Leave, Ping, Suspect
-from rumor.testing.bench import Bench, address_of, alive, gossip_in, notifications, only
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 CALM = Config(exchange_interval=5.0, reconnect_interval=5.0)
 

@@ -22,8 +22,8 @@ from rumor.core.effects import (
 from rumor.core.events import Received
 from rumor.core.messages import Alive, Dead, Gossip, Health, Leave, Name, Peer, Suspect, Update
 from rumor.core.swim import Swim
-from rumor.testing.bench import address_of, notifications
 from rumor.wire.codec import encode
+from tests.rumor.core.bench import address_of, notifications
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 QUIET = Config(

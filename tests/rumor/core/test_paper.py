@@ -18,7 +18,7 @@ from rumor.config import Config
 from rumor.core.effects import Effect, Failed, Joined, Recovered, Send, Suspected
 from rumor.core.messages import Ack, Dead, Gossip, Health, Ping, PingRequest, Suspect
 from rumor.core.suspicion import suspicion_time, timeout, transmit_limit
-from rumor.testing.bench import Bench, address_of, alive, gossip_in, notifications, only
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 CALM = Config(exchange_interval=1e6, reconnect_interval=1e6)
 

@@ -24,7 +24,7 @@ from rumor.core.messages import (
     StreamPing,
     Suspect,
 )
-from rumor.testing.bench import Bench, address_of, alive, gossip_in, notifications, only
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 CALM = Config(exchange_interval=1e6, reconnect_interval=1e6)
 """The LAN preset, probing every second with half a second for an answer; no exchanges."""

@@ -47,10 +47,10 @@ from rumor.core.queries import query_time
 from rumor.core.state import LEAP_MAX
 from rumor.core.swim import Swim
 from rumor.errors import ProtocolError
-from rumor.testing.bench import Bench, address_of, gossip_in, only
 from rumor.wire.codec import encode
 from rumor.wire.fields import NATURAL_MAX, check_query
 from rumor.wire.sealing import OVERHEAD_BYTES
+from tests.rumor.core.bench import Bench, address_of, gossip_in, only
 
 QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6, probe_interval=1e6, probe_timeout=1e5)
 ASK = QueryRequested(tag=3, name="load")

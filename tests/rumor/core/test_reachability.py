@@ -33,7 +33,7 @@ from rumor.core.messages import (
 from rumor.core.reachability import INDIRECT_MIN, RECENT_PROBES
 from rumor.core.self_check import SIGNS_MIN
 from rumor.core.state import Fault
-from rumor.testing.bench import SOMEWHERE, Bench, address_of, notifications, only
+from tests.rumor.core.bench import SOMEWHERE, Bench, address_of, notifications, only
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.world import World
 

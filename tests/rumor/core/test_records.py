@@ -6,7 +6,7 @@ from rumor.core.effects import RecordChanged, SendRequest
 from rumor.core.events import PublishRequested, RequestReceived
 from rumor.core.messages import Ping, Push, RecordGossip
 from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
-from rumor.testing.bench import Bench, address_of, alive, gossip_in, only
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, only
 
 SET, DELETE = RecordChange("a", 0, 1, "key", b"v"), RecordChange("a", 0, 2, "key", None)
 FROM_B = RecordGossip("b")

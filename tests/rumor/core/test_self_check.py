@@ -10,7 +10,7 @@ from rumor.core.events import RequestReceived
 from rumor.core.messages import Push, StreamFailed
 from rumor.core.self_check import SIGNS_MIN, note_sign
 from rumor.core.state import Fault
-from rumor.testing.bench import Bench, notifications, only
+from tests.rumor.core.bench import Bench, notifications, only
 
 
 @pytest.mark.parametrize(

@@ -52,9 +52,9 @@ from rumor.core.messages import (
     Version,
 )
 from rumor.core.swim import Statistics, Swim
-from rumor.testing.bench import Bench, address_of, alive, gossip_in
 from rumor.wire.codec import encode
 from rumor.wire.fields import NATURAL_MAX
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in
 
 
 def test_a_new_member_knows_itself() -> None:

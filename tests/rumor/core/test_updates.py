@@ -32,8 +32,8 @@ from rumor.core.messages import (
     Update,
     UserEvent,
 )
-from rumor.testing.bench import Bench, address_of, alive, gossip_in, notifications, only
 from rumor.wire.fields import NATURAL_MAX
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 

@@ -29,8 +29,8 @@ from rumor.core.messages import (
 from rumor.core.state import LEAP_MAX
 from rumor.core.suspicion import transmit_limit
 from rumor.core.user_events import GAP_PERIODS
-from rumor.testing.bench import Bench, address_of, alive, gossip_in, only
 from rumor.wire.codec import encode
+from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, only
 
 QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6, probe_interval=1e6, probe_timeout=1e5)
 

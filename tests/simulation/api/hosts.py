@@ -14,7 +14,7 @@ import trio
 from quorum import Config, JournalStorage, Members, QuorumError, Replica, TcpLinks, open_replica
 from quorum.core.effects import Persist
 from quorum.health import check
-from quorum.testing.faulty_disk import FaultyDisk, PowerCut
+from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 from tests.simulation.api.application import ALLOCATE, OLD
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE, Listener, Network

@@ -13,7 +13,7 @@ from quorum import ChangeRefused, ClusterRecovered, ProposalError, SnapshotFaile
 from quorum.backup import restore
 from quorum.batteries import Lock
 from quorum.recover import recover
-from quorum.testing.faulty_disk import FaultyDisk
+from tests.quorum.storage.faulty_disk import FaultyDisk
 from tests.simulation.api.application import NEW, OLD, Release, edited
 from tests.simulation.api.checks import require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, Host, Volume, members_of

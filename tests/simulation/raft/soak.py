@@ -20,9 +20,9 @@ from trio.testing import MockClock
 from quorum import CommandMachine, Config, JournalStorage, Members, QuorumError
 from quorum.config import Tuning
 from quorum.storage import SPARE_SNAPSHOTS_MAX
-from quorum.testing import FaultyDisk
 from quorum.testing.cluster import Cluster
 from quorumkit.simulation.scheduling import seeded
+from tests.quorum.storage.faulty_disk import FaultyDisk
 from tests.simulation.raft.world.bounds import check_bounds
 from tests.simulation.raft.world.invariants import Violation
 

@@ -1,7 +1,6 @@
 """Drives the core of one member by hand, without a network.
 
-For tests of the core, and of code that uses it. Clusters with a simulated network are in
-`tests.simulation.gossip`.
+Clusters with a simulated network are in `tests.simulation.gossip`.
 """
 
 from __future__ import annotations

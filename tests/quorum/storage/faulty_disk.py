@@ -277,5 +277,5 @@ def _lacking(number: int, sector: int) -> _Fate:
 
 def _disk(names: dict[Path, _Inode]) -> FaultyDisk:
     disk = FaultyDisk()
-    disk._names, disk._durable_names = names, dict(names)  # noqa: SLF001 - its own class
+    disk._names, disk._durable_names = names, dict(names)
     return disk
