@@ -236,7 +236,8 @@ class World(ClientDriver):
         addresses = [(name, f"{name}:1") for name in NAMES]
         members = Members(NAMES, addresses=addresses, cluster_id=self.cluster.id).to_bytes()
         leader = None if host in self.leaderless else self.cluster.leader
-        fields = *protocol.VERSIONS, members, host, leader, host not in self.crowded, "", ""
+        has_room = host not in self.crowded
+        fields = *protocol.VERSIONS, members, host, leader, has_room, "", "", (), ""
         return protocol.pack(number, None, fields)
 
     def _wake(self, call: RemoteCall[Any]) -> None:
