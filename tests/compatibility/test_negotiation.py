@@ -115,7 +115,7 @@ async def test_a_client_works_with_the_next_release_only(nursery, monkeypatch, u
 
 
 @pytest.mark.long
-async def test_a_client_refuses_a_server_whose_greeting_is_too_old(nursery, monkeypatch):
+async def test_a_client_refuses_a_server_whose_greeting_is_incomplete(nursery, monkeypatch):
     """Such a server offers our version of the protocol, but names only the members."""
     perform = service.Service._perform
 
@@ -125,7 +125,7 @@ async def test_a_client_refuses_a_server_whose_greeting_is_too_old(nursery, monk
     monkeypatch.setattr(service.Service, "_perform", earlier_perform)
     servers = Servers(nursery)
     await servers.start("a")
-    with pytest.raises(quorum.Unavailable, match=r"upgrade it to 0\.4 first"):
+    with pytest.raises(quorum.Unavailable, match="its handshake is invalid"):
         async with quorum.connect([servers.at["a"]], timeout=2) as client:
             await client.read(App.get)
 

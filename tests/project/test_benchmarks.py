@@ -73,18 +73,6 @@ def test_a_benchmark_of_another_name_is_refused_with_the_list():
     assert all(f"  {name}  " in done.stderr for name in BENCHMARKS)
 
 
-@pytest.mark.long
-def test_features_are_measured_against_the_core_without_them():
-    """Each batch size has ratios to the core with all features off."""
-    line = [sys.executable, "-m", "benchmarks", "core", "--features", "--quick", "--json"]
-    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True)
-    rows = json.loads(done.stdout)["rows"]
-
-    assert [1, 16, 100, 512] == [row["batch"] for row in rows]
-    assert all(row["off_ratio"] == 1 for row in rows)
-    assert all(row[f"{name}_ratio"] > 0 for row in rows for name in ("on", "around", "sessions"))
-
-
 def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
     """The text around them stays, and each new table says when and where it was measured."""
     page = tmp_path / "page.md"

@@ -1,4 +1,5 @@
 from rumor.wire.codec import LENGTH_BYTES as LENGTH_BYTES
+from rumor.wire.codec import STREAM_BYTES_MAX as STREAM_BYTES_MAX
 from rumor.wire.codec import Wire as Wire
 from rumor.wire.codec import decode_meta as decode_meta
 from rumor.wire.codec import encode as encode

@@ -74,6 +74,9 @@ LABELS_MAX: Final = 65_536
 """Labels that are kept, so that they are not computed for each datagram."""
 
 
+STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
+"""A driver refuses a longer frame."""
+
 CLUSTER_BYTES_MAX: Final = 64
 LENGTH_BYTES: Final = 4
 """The size of the length that precedes each message on a stream."""

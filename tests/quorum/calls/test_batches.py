@@ -407,7 +407,12 @@ async def test_a_batch_whose_replies_pile_up_is_repeated(tmp_path, monkeypatch, 
 async def keep_trio_busy(notes):
     """Queue a function that blocks the trio thread. Return its task, and events for both ends."""
     began, go_on = threading.Event(), threading.Event()
-    busy = asyncio.create_task(notes.server.look(lambda: began.set() or go_on.wait(30)))
+
+    def block():
+        began.set()
+        return go_on.wait(30)
+
+    busy = asyncio.create_task(notes.server.look(block))
     await asyncio.sleep(0)
     return busy, began, go_on
 
