@@ -73,6 +73,7 @@ def test_a_benchmark_of_another_name_is_refused_with_the_list():
     assert all(f"  {name}  " in done.stderr for name in BENCHMARKS)
 
 
+@pytest.mark.long
 def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
     """The text around them stays, and each new table says when and where it was measured."""
     page = tmp_path / "page.md"
