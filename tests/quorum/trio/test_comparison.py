@@ -611,7 +611,7 @@ async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_cloc
     monkeypatch.setattr("quorum.trio.digest_taker.REPEAT_SECONDS_MIN", 1000)
     monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
     async with running(stamp_interval=2.0) as (cluster, leader, _):
-        await trio.sleep(20)
+        await trio.sleep(70)  # the pauses between these entries double
         assert 3 == next(calls)
         assert cluster.servers[leader].statistics().compared > 5
 
