@@ -251,7 +251,6 @@ def test_the_library_with_its_tests_and_examples_needs_no_application():
     assert {
         "tests/systems/portable.py",  # it is for whole programs
         "tests/life/kinds/registry.py",  # only the balancer's tests run it
-        "tests/project/test_tidy.py",
     } == found
     assert not application.search((ROOT / "docs" / "reference" / "api.md").read_text())
 

@@ -599,7 +599,7 @@ def test_a_transport_for_the_other_httpx_names_the_right_one(balancers):
     """Their classes look alike."""
     with (
         httpx2.Client(transport=Transport(balancers)) as http,  # type: ignore[arg-type]
-        pytest.raises(TypeError, match=r"import it from catalog\.balancer\.httpx2"),
+        pytest.raises(TypeError, match=r"import it from catalog_balancer\.httpx2"),
     ):
         http.get("http://web/")
 
