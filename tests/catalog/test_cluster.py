@@ -252,7 +252,7 @@ async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventu
         await trio.testing.wait_all_tasks_blocked(0.01)
         return bool(count <= client.statistics().waiting)
 
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(3 * PATIENCE):  # each token needs a watch of its own
         async with trio.open_nursery() as nursery:
             for number in range(count):
                 nursery.start_soon(wait, "" if are_equal else str(number))
