@@ -11,7 +11,7 @@ from attrs import Factory, define, evolve, frozen
 import catalog
 import quorum
 from catalog import BaseRegistry, Holder, KeptTable, Refused
-from catalog.needs import READ, WRITE, Need, needs
+from catalog.callers import READ, WRITE, Need, needs
 
 
 @frozen

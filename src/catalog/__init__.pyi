@@ -39,11 +39,11 @@ from catalog.errors import StartError as StartError
 from catalog.errors import TokenNotFound as TokenNotFound
 from catalog.errors import Unavailable as Unavailable
 from catalog.members import Member as Member
-from catalog.needs import READ as READ
-from catalog.needs import WRITE as WRITE
-from catalog.needs import Caller as Caller
-from catalog.needs import Need as Need
-from catalog.needs import needs as needs
+from catalog.callers import READ as READ
+from catalog.callers import WRITE as WRITE
+from catalog.callers import Caller as Caller
+from catalog.callers import Need as Need
+from catalog.callers import needs as needs
 from catalog.node.replicated import open_replica as open_replica
 from catalog.node.running import RunningNode as RunningNode
 from catalog.node.server import RunningServer as RunningServer

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
-from catalog.needs import Caller
+from catalog.callers import Caller
 
 
 class Role(enum.Enum):

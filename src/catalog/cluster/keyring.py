@@ -27,7 +27,7 @@ from catalog.config.saved_files import SavedFile
 from catalog.errors import Indeterminate, StartError, Unavailable
 from catalog.log import log_event
 from catalog.members import KeyAction, KeysReport
-from catalog.needs import READ, WRITE, Need
+from catalog.callers import READ, WRITE, Need
 
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"

@@ -46,7 +46,7 @@ from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.log import log_event
 from catalog.members import KeyAction, KeysReport, Member, Role
-from catalog.needs import WRITE, Caller, Need, needs
+from catalog.callers import WRITE, Caller, Need, needs
 from catalog.port import offers
 from catalog.port.network import Network
 from quorumkit.cluster_ids import split_id, succeeds

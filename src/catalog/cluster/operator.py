@@ -23,7 +23,7 @@ from catalog.cluster.status import AgentStatus
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.errors import Indeterminate, NoLeader, NoServers, ServersNeeded, Unavailable
-from catalog.needs import READ, UNRESTRICTED, WRITE, Caller, Need, needs
+from catalog.callers import READ, UNRESTRICTED, WRITE, Caller, Need, needs
 from catalog.port.connections import Connections
 from catalog.port.offers import call_of, offered
 from quorumkit.addresses import Address

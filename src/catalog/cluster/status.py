@@ -17,7 +17,7 @@ from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
 from catalog.log import log_event
 from catalog.members import AgentDetails, AgentInfo, Role
-from catalog.needs import READ, Caller, Need, needs
+from catalog.callers import READ, Caller, Need, needs
 from catalog.port.offers import offered
 from quorumkit.addresses import format_address
 

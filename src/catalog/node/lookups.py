@@ -18,7 +18,7 @@ import trio
 
 from catalog.errors import CatalogError, NoServers, Unavailable
 from catalog.limits import NAME_CHARS_MAX
-from catalog.needs import Caller, needs
+from catalog.callers import Caller, needs
 from catalog.node.gossip_services.results import FINDERS, union
 from catalog.node.gossip_services.view import EVERYTHING, FINGERPRINTS, SERVICES, GossipView, Topic
 from catalog.port.offers import offered

@@ -23,7 +23,7 @@ from catalog.config.agent import AgentConfig
 from catalog.config.open_ports import agent_warnings
 from catalog.errors import AgentFailed, ConfigError
 from catalog.log import log_event
-from catalog.needs import UNRESTRICTED, Caller
+from catalog.callers import UNRESTRICTED, Caller
 from catalog.port.offers import AgentCall, Offers
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks

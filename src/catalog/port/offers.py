@@ -23,7 +23,7 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeAlias, Type
 from attrs import field, frozen
 
 from catalog.errors import ProtocolError
-from catalog.needs import Caller, Need, needs_of
+from catalog.callers import Caller, Need, needs_of
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from attrs import Factory, define
 
 import quorum
 from catalog.errors import PermissionDenied
-from catalog.needs import needs_of
+from catalog.callers import needs_of
 from catalog.registry.access.part import Tokens
 from catalog.registry.indexes import Indexes
 from catalog.registry.kept import Holders

@@ -9,7 +9,7 @@ from attrs import frozen
 
 import quorum
 from catalog.errors import Refusal, Refused
-from catalog.needs import Caller
+from catalog.callers import Caller
 from catalog.unchecked import evolve_unchecked
 
 T = TypeVar("T")

@@ -16,7 +16,7 @@ from zlib import crc32
 from attrs import Factory, define
 
 import quorum
-from catalog.needs import needs
+from catalog.callers import needs
 from catalog.registry.calls import now, registry
 from quorum.batteries import Table
 

@@ -27,7 +27,7 @@ from attrs import Factory, define, frozen
 import quorum
 from catalog.errors import Refusal, Refused
 from catalog.log import log_event
-from catalog.needs import needs
+from catalog.callers import needs
 from catalog.registry.calls import announce, registry
 from catalog.registry.timers import Timers
 from quorum.batteries import Table

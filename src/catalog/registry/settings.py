@@ -6,7 +6,7 @@ from attrs import Factory, define
 
 import quorum
 from catalog.config.autopilot import ActiveAutopilotConfig, AutopilotConfig
-from catalog.needs import READ, WRITE, Need, needs
+from catalog.callers import READ, WRITE, Need, needs
 from catalog.registry.calls import check_cas, written
 from quorum.batteries import Table
 

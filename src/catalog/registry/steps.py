@@ -14,7 +14,7 @@ from attrs.validators import instance_of
 
 from catalog.errors import Refusal, Refused
 from catalog.limits import check_index, check_name, check_optional_name
-from catalog.needs import READ, Need, needs_of
+from catalog.callers import READ, Need, needs_of
 from catalog.registry.calls import check_cas, registry
 from catalog.registry.keys.part import UNKNOWN_KEY, require_holder
 from catalog.registry.keys.values import KeyValue, check_deletion, check_key, check_write

@@ -12,7 +12,7 @@ from attrs import define, frozen
 
 import quorum
 from catalog.errors import CatalogError, PermissionDenied, Refusal, Refused
-from catalog.needs import Need, needs
+from catalog.callers import Need, needs
 from catalog.registry.calls import caller, now, registry
 from catalog.registry.keys.values import KeyValue
 from catalog.registry.steps import Step, Value

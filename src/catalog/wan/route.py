@@ -30,7 +30,7 @@ from catalog.errors import (
     Unavailable,
 )
 from catalog.members import KeyAction, KeysReport
-from catalog.needs import WRITE, Caller, Need, needs
+from catalog.callers import WRITE, Caller, Need, needs
 from catalog.port.connections import Connections
 from catalog.port.network import REGISTRY, join_streams
 from catalog.port.offers import AgentCall, call_of, offered

@@ -7,7 +7,7 @@ from typing import Any
 import trio
 
 from catalog.errors import NoLeader, Refused
-from catalog.needs import Caller
+from catalog.callers import Caller
 from catalog.port.offers import Offers, offered
 from catalog.port.serving import Serving
 from catalog.registry.calls import Reply

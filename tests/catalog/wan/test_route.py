@@ -15,7 +15,7 @@ from catalog import AgentConfig
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers, Overloaded
 from catalog.members import MemberHealth, Role
-from catalog.needs import UNRESTRICTED
+from catalog.callers import UNRESTRICTED
 from catalog.operator import AgentStatus, Membership, Operator, Wan
 from catalog.port.connections import NO_SERVER, Connections
 from catalog.port.errors import ConnectionLost, Unreachable

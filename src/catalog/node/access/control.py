@@ -20,7 +20,7 @@ import trio
 
 from catalog.config.agent import AgentConfig
 from catalog.errors import NO_TOKEN, CatalogError, TokenNotFound
-from catalog.needs import READ, WRITE, Caller, Need
+from catalog.callers import READ, WRITE, Caller, Need
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.known_tokens import KnownTokens, SavedTokens
 from catalog.port.offers import CALLER_ADDRESS, AgentCall

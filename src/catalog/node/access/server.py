@@ -33,7 +33,7 @@ from catalog.errors import (
     Refused,
 )
 from catalog.log import log_event
-from catalog.needs import Caller
+from catalog.callers import Caller
 from catalog.port.connections import Connections
 from catalog.port.offers import CALLER_ADDRESS, AgentCall, call_of, offered
 from catalog.registry.access.authorizer import Authorizer

@@ -1,6 +1,6 @@
 """The only place that allows or denies calls, both of the replicated class and of an agent.
 
-It knows no single method or result; see `catalog.needs`.
+It knows no single method or result; see `catalog.callers`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from attrs import Factory, define, field
 
 from catalog.errors import PermissionDenied
 from catalog.log import log_event
-from catalog.needs import READ, Access, Caller, Need
+from catalog.callers import READ, Access, Caller, Need
 from catalog.registry.access.audit import Audit, Request
 from catalog.registry.access.permissions import Permissions
 from catalog.registry.access.values import ANONYMOUS, Bearer

@@ -17,7 +17,7 @@ from attrs import Factory, define
 
 import quorum
 from catalog.errors import DISABLED, IN_PRIMARY, NO_TOKEN, PermissionDenied, Refusal, Refused
-from catalog.needs import HIDDEN, MANAGE, READ, UNRESTRICTED, Caller, Need, needs
+from catalog.callers import HIDDEN, MANAGE, READ, UNRESTRICTED, Caller, Need, needs
 from catalog.registry.access.audit import Request
 from catalog.registry.access.authorizer import Authorizer, CheckedCaller
 from catalog.registry.access.values import (

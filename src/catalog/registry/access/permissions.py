@@ -18,7 +18,7 @@ from typing import Final
 
 from attrs import frozen
 
-from catalog.needs import Access, Need
+from catalog.callers import Access, Need
 from catalog.registry.access.rules import NAMED, UNNAMED, Rule
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)

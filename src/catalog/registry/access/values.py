@@ -15,7 +15,7 @@ from attrs import Attribute, field, frozen
 from attrs.validators import in_, instance_of
 
 from catalog.limits import check_name, check_names, check_text, clip, strings
-from catalog.needs import HIDDEN, WRITE, Access, Caller, Need
+from catalog.callers import HIDDEN, WRITE, Access, Caller, Need
 from catalog.registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.unchecked import evolve_unchecked
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from catalog.needs import Caller
+from catalog.callers import Caller
 
 KEY_CHARS_MAX = 1024
 VALUE_BYTES_MAX = 512 * 1024

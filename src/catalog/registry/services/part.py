@@ -14,7 +14,7 @@ from attrs import define
 
 import quorum
 from catalog.errors import Refusal, Refused
-from catalog.needs import WRITE, Caller, Need, needs
+from catalog.callers import WRITE, Caller, Need, needs
 from catalog.registry.calls import Reply, caller, check_cas, now, reply
 from catalog.registry.coordinates import nearest_first
 from catalog.registry.indexes import index_of

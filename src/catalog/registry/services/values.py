@@ -29,7 +29,7 @@ from catalog.limits import (
     strings,
 )
 from catalog.members import Role
-from catalog.needs import WRITE, Caller, Need
+from catalog.callers import WRITE, Caller, Need
 from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status, worst
 from catalog.registry.services.credentials import public_check
 from catalog.registry.services.limits import (

@@ -13,7 +13,7 @@ from attrs import Factory, define
 
 import quorum
 from catalog.errors import Refusal, Refused
-from catalog.needs import WRITE, Need, needs
+from catalog.callers import WRITE, Need, needs
 from catalog.registry.calls import Reply, announce, now, registry, reply, written
 from catalog.registry.indexes import index_of, note_change, note_end
 from catalog.registry.services.checks import Status

@@ -22,7 +22,7 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.needs import Caller
+from catalog.callers import Caller
 from catalog.registry.services.checks import GOSSIP_CHECK
 
 LOCK_DELAY_SECONDS_MAX = 60.0

@@ -21,7 +21,7 @@ from catalog.cluster.operator import Operator
 from catalog.cluster.status import AgentStatus
 from catalog.config.autopilot import AutopilotConfig
 from catalog.members import KeyAction
-from catalog.needs import Access
+from catalog.callers import Access
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.server import AccessServer
 from catalog.node.control import AgentControl

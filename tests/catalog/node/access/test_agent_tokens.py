@@ -3,7 +3,7 @@
 import trio
 
 from catalog.config.access import AccessConfig
-from catalog.needs import UNRESTRICTED
+from catalog.callers import UNRESTRICTED
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 
 PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS

@@ -12,7 +12,7 @@ from catalog import connect
 from catalog.cluster.membership import Membership
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, Refusal, Refused, TokenNotFound
-from catalog.needs import READ
+from catalog.callers import READ
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.server import AccessServer
 from catalog.node.local.registrar import Registrar

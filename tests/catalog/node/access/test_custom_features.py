@@ -13,7 +13,7 @@ from attrs import Factory, define, evolve, frozen
 
 import quorum
 from catalog import AccessConfig, PermissionDenied
-from catalog.needs import MANAGE, READ, WRITE, Caller, Need, needs
+from catalog.callers import MANAGE, READ, WRITE, Caller, Need, needs
 from catalog.port.offers import offered
 from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import Policy, Token

@@ -12,7 +12,7 @@ from attrs import evolve
 
 from catalog import HttpCheck, Service, Status, TcpCheck
 from catalog.errors import NoLeader
-from catalog.needs import UNRESTRICTED as ANYONE
+from catalog.callers import UNRESTRICTED as ANYONE
 from catalog.node.local.checks import CheckRunner
 from tests.catalog.node.local.unreliable import Catalog, registrar_for
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis.strategies import booleans, builds, just, lists, sampled_from, text, tuples
 
-from catalog.needs import Access
+from catalog.callers import Access
 from catalog.registry.access.permissions import PRECEDENCE, Permissions
 from catalog.registry.access.rules import Rule
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from catalog.needs import Access
+from catalog.callers import Access
 from catalog.registry.access.rules import RULES_BYTES_MAX, Rule, RulesError, parse_rules
 
 HCL = """

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from catalog.errors import Refusal
-from catalog.needs import needs_of
+from catalog.callers import needs_of
 from catalog.registry.services.checks import Status, TtlCheck
 from catalog.registry.services.part import (
     CHECK_TAKEN,

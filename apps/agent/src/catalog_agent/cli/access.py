@@ -15,7 +15,7 @@ import trio
 from cyclopts import App, Parameter
 
 import catalog
-from catalog.needs import HIDDEN, Access
+from catalog.callers import HIDDEN, Access
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.server import AccessServer
 from catalog.registry.access.authorizer import permissions_of

@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 from attrs import evolve
 
 from catalog import Refused
-from catalog.needs import HIDDEN, Access
+from catalog.callers import HIDDEN, Access
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.server import AccessServer
 from catalog.registry.access.authorizer import permissions_of

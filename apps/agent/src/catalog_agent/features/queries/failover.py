@@ -31,7 +31,7 @@ from catalog import (
     offered,
 )
 from catalog.members import MemberHealth
-from catalog.needs import HIDDEN
+from catalog.callers import HIDDEN
 from catalog.servers.options import CURRENT
 from catalog.unchecked import evolve_unchecked
 from catalog.wan.view import Datacenter

@@ -26,7 +26,7 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.needs import HIDDEN, WRITE, Caller, Need
+from catalog.callers import HIDDEN, WRITE, Caller, Need
 from catalog.registry.services.limits import check_tags
 from catalog.registry.services.values import Instance
 from catalog.unchecked import evolve_unchecked
