@@ -200,7 +200,7 @@ async def test_a_backup_of_a_registry_of_release_0_5_is_refused_and_unchanged(tm
     for file in (by_method, by_command):
         before = file.read_bytes()
         assert not await restore(file, tmp_path / "data")
-        assert re.search(r"release 0\.5.*beside.*`catalog import`", capsys.readouterr().err)
+        assert re.search(r"release 0\.5.*beside.*`catalog import-consul", capsys.readouterr().err)
         assert before == file.read_bytes()
         assert [] == list(tmp_path.glob("data/*"))
 

@@ -1,4 +1,4 @@
-# Three servers of the registry; see docs/containers.md. They use neither TLS nor access control.
+# Three servers of the registry; see docs/containers.md. They use neither a secret nor access control.
 name: catalog
 
 x-server: &server
@@ -15,6 +15,7 @@ x-server: &server
     - --cluster=compose
     - --join=catalog-servers:8300
     - --join-timeout=300
+    - --insecure
     - --data-dir=/var/lib/catalog/data
 
 services:

@@ -1,4 +1,4 @@
-# Three servers of the registry; see docs/containers.md. They use neither TLS nor access control.
+# Three servers of the registry; see docs/containers.md. They use neither a secret nor access control.
 apiVersion: v1
 kind: Service
 metadata:
@@ -69,6 +69,7 @@ spec:
             - --bind=$(POD_IP):8300
             - --join=catalog-servers:8300
             - --join-timeout=300
+            - --insecure
             - --data-dir=/var/lib/catalog/data
             - --http=$(POD_IP):8500
           env:

@@ -33,7 +33,7 @@ class AutopilotConfig:
     """True if a new voter takes the place of a lost one, and if lost learners are removed."""
     voters_min: int = field(default=0, validator=check_count)
     """The number of voters that the cluster should have. Below it no lost voter is exchanged, and
-    `Health` expects more servers."""
+    `operator health` expects more servers."""
 
 
 @frozen

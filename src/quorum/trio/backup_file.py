@@ -26,7 +26,7 @@ _OLD_STORE = b"catalog/4\n"
 OLD_REGISTRY = (
     "is a backup of a registry of release 0.5, which this release cannot read; nothing was "
     "restored. Restore it with 0.5, start this release beside that with an empty directory, and "
-    "move the data with `catalog import`; see the changelog"
+    "copy the data with `catalog import-consul`; see the changelog"
 )
 
 

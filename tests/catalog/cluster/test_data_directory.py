@@ -95,7 +95,7 @@ async def test_the_directory_of_a_registry_of_release_0_5_is_refused_and_unchang
     for name, text in files.items():
         (config.data_dir / name).write_text(text)
 
-    with pytest.raises(StartError, match=r"release 0\.5.*beside it.*`catalog import`"):
+    with pytest.raises(StartError, match=r"release 0\.5.*beside it.*`catalog import-consul"):
         async with open_catalog(evolve(config, bind="127.0.0.1:0")):
             pass
     found = [one for one in config.data_dir.rglob("*") if one.is_file()]

@@ -10,8 +10,7 @@ from uuid import uuid4
 import pytest
 import trio
 
-from catalog.features.acl.requests import ChangeAccess
-from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
+from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import AccessRole, Identity, Policy, Token
 from catalog_agent.cli import main
 from catalog_agent.cli.connection import TOKEN_VARIABLE
@@ -58,6 +57,7 @@ async def test_a_token_is_created_explained_and_deleted(run, tmp_path):
         'allowed by key_prefix "app/" { policy = "write" } of policy \'ops\'',
     )
     assert 1 == (await run("acl", "explain", "acl", "--accessor", token["accessor"]))[0]
+    assert "there is no resource 'keys'" in (await run("acl", "explain", "keys"))[2]
 
     assert 0 == (await run("acl", "delete", token["accessor"]))[0]
     status, _, errors = await run("kv", "get", "app/a", "--token-file", secret)
@@ -104,12 +104,12 @@ async def test_a_change_keeps_the_restriction_to_data_centres(run, agent, tmp_pa
     """Consul's clients and `import-consul` set it. The command has no flag to repeat it."""
     web = (Identity("service", "web", ("elsewhere",)),)
     token = Token(str(uuid4()), str(uuid4()), policies=("ops",), roles=("team",), identities=web)
-    for command in (
-        SetPolicy(Policy(str(uuid4()), "ops", "", "for operators", ("elsewhere",))),
-        SetRole(AccessRole(str(uuid4()), "team", identities=web)),
-        SetToken(token),
-    ):
-        (await agent.with_token("root").ask(ChangeAccess(command))).result()
+    root = agent.with_token("root")
+    await root.do(
+        Tokens.set_policy, Policy(str(uuid4()), "ops", "", "for operators", ("elsewhere",))
+    )
+    await root.do(Tokens.set_role, AccessRole(str(uuid4()), "team", identities=web))
+    await root.do(Tokens.set_token, token)
     rules = tmp_path / "ops.hcl"
     rules.write_text('service "web" { policy = "write" }')
     grants = ("--policy", "ops", "--service", "web")

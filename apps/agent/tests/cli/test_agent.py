@@ -203,6 +203,18 @@ def test_an_unreachable_agent_is_reported_in_one_line(capsys: Capture) -> None:
 
 
 @pytest.mark.long
+def test_an_unprotected_agent_outside_loopback_is_refused(monkeypatch) -> None:
+    """The status is 3, and the line names the flags that would help."""
+    monkeypatch.delenv("QUORUM_INSECURE", raising=False)
+
+    status, line = refusal("--dev", "--bind", "192.0.2.1:8300")
+
+    assert status == 3
+    assert "--secret-file" in line
+    assert "--insecure" in line
+
+
+@pytest.mark.long
 def test_a_taken_port_is_reported_in_one_line(taken: str) -> None:
     """The status is 3, and the line names the address."""
     status, line = refusal("--dev", "--bind", taken)

@@ -143,11 +143,12 @@ def test_a_bad_address_in_the_environment_is_refused(
 def test_the_flags_of_an_agent_become_its_settings(tmp_path: Path) -> None:
     """Every flag arrives where it belongs."""
     flags = f"agent --server --bootstrap-expect 3 --data-dir {tmp_path} --name n1 --cluster c"
-    more = "--bind 127.0.0.1:1 --join 127.0.0.1:2 --join 127.0.0.1:3 --datacenter d"
+    more = "--bind 127.0.0.1:1 --join 127.0.0.1:2 --join 127.0.0.1:3 --datacenter d --insecure"
 
     config = configure(parse([*flags.split(), *more.split()])["flags"]).config
 
     assert config.server
+    assert config.insecure
     assert (config.name, config.cluster, config.datacenter) == ("n1", "c", "d")
     assert (config.bootstrap_expect, config.data_dir) == (3, tmp_path)
     assert (config.bind, config.join) == ("127.0.0.1:1", ("127.0.0.1:2", "127.0.0.1:3"))

@@ -12,11 +12,12 @@ from catalog.config import JOIN_SECONDS
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
-from catalog.features.local import LocalChecks
+from catalog.node.local.registrar import Registrar
 from catalog.registry.services.checks import HttpCheck, TtlCheck
 from catalog.registry.services.values import Service
 from catalog_agent.cli.config_file import Settings, load_settings, parse_settings
 from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.registry import open_agent
 
 TEXT = """
 name = "s1"
@@ -141,12 +142,12 @@ def test_servers_stop_and_clients_leave():
     assert not parse_settings(client + "leave_on_terminate = false").leaves
 
 
-async def test_the_settings_of_features_reach_the_agent(agents):
+async def test_the_settings_of_features_reach_the_agent():
     """They stand at the top of the file, beside those of the agent itself."""
     settings = parse_settings('name = "a"\nmaintenance = "disks"\ngossip_services_bytes_max = 10')
 
-    async with agents.open("a", settings.features(), serverless=True) as agent:
-        (check,) = await agent.ask(LocalChecks())
+    async with open_agent(evolve(settings.config, bind="127.0.0.1:0", serverless=True)) as agent:
+        (check,) = await agent.call(Registrar.checks)
         assert "disks" == check.state.notes
         with pytest.raises(ValueError, match="the limit is 10;"):
             await agent.register(Service("web"))

@@ -13,20 +13,19 @@ import trustme
 from attrs import evolve
 from starlette.responses import Response
 
-from catalog import STANDARD, PermissionDenied, Status
-from catalog.api import ScopedCatalog
+from catalog import PermissionDenied, Status
 from catalog.config.access import AccessConfig
-from catalog.features.acl.requests import ResolveToken, Tokens
+from catalog.registry.access.part import Tokens
 from catalog.testing import open_cluster
 from catalog_agent.cli import main
 from catalog_agent.cli.connection import Local
 from catalog_agent.cli.consul import ITEMS_MAX, Consul, open_consul
 from catalog_agent.cli.import_consul import Copy
 from catalog_agent.exit_status import Failure
-from catalog_agent.features.queries.requests import ExecuteQuery
+from catalog_agent.features.queries import QueryExecution
 from catalog_agent.http.server import serve_http
 from catalog_agent.http.settings import HttpSettings
-from catalog_agent.registry import FEATURES
+from catalog_agent.registry import AgentRegistry, equip
 
 SECRET = "22222222-2222-2222-2222-222222222222"
 ALL = {"policies": 1, "roles": 1, "tokens": 4, "nodes": 2, "queries": 2, "keys": 4}
@@ -54,9 +53,13 @@ async def node(autojump_clock):
     """A registry with access control."""
     acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root", agent="root")
     async with open_cluster(
-        *STANDARD, *FEATURES, servers=1, clients=0, configure=lambda config: evolve(config, acl=acl)
+        AgentRegistry,
+        application=equip,
+        servers=1,
+        clients=0,
+        configure=lambda config: evolve(config, acl=acl),
     ) as cluster:
-        yield ScopedCatalog(cluster.nodes["s1"])
+        yield cluster.nodes["s1"]
 
 
 @pytest.fixture
@@ -95,20 +98,20 @@ async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, n
     assert 1 == report["status"]
     assert b"\x00\xff\x80" == (await root.get("bin/a b?ä")).value
     app = node.with_token(SECRET)
-    assert f"{SECRET[:-1]}0" == (await app.ask(ResolveToken())).token.accessor
+    assert f"{SECRET[:-1]}0" == (await app.read(Tokens.inspect)).token.accessor
     assert 2**64 - 1 == (await app.get("app/config")).flags
     with pytest.raises(PermissionDenied):
         await app.get("leader")
-    (instance,) = (await root.ask(ExecuteQuery("nearest-db"))).value.instances
+    (instance,) = (await root.call(QueryExecution.execute, "nearest-db")).value.instances
     assert ("10.0.0.7", Status.WARNING) == (instance.address, instance.status)
     assert {"db-up", "ping"} == {one.id for one in instance.all_checks}
 
 
 async def test_only_differences_are_written_and_none_in_a_dry_run(autojump_clock, run, root):
     """So the import can be repeated."""
-    tokens = await root.read(Tokens())
+    tokens = await root.read(Tokens.tokens)
     assert ALL == (await run(dry_run=True))["copied"]
-    assert (None, tokens) == (await root.get("leader"), await root.read(Tokens()))
+    assert (None, tokens) == (await root.get("leader"), await root.read(Tokens.tokens))
     await run()
     await root.put("leader", b"other")
 
@@ -118,12 +121,11 @@ async def test_only_differences_are_written_and_none_in_a_dry_run(autojump_clock
 
 async def test_a_copy_that_reads_differently_is_a_failure(autojump_clock, run, root, monkeypatch):
     """Here each key is lost after it was written."""
-    read = root.read
 
-    async def forget(query):
-        return None if hasattr(query, "key") else await read(query)
+    async def forget(_key):
+        return None
 
-    monkeypatch.setattr(root, "read", forget)
+    monkeypatch.setattr(root, "get", forget)
     assert 4 == [one["kind"] for one in (await run())["failed"]].count("keys")
 
 

@@ -18,7 +18,7 @@ import trio
 
 from catalog import Agent, AgentConfig, Client, Service, Unavailable
 from catalog_agent.cli import main
-from catalog_agent.features.events import FireEvent
+from catalog_agent.features.events import UserEvents
 from catalog_agent.registry import open_agent
 
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]
@@ -344,19 +344,20 @@ async def test_a_watch_outlasts_an_absent_agent(
     run: Run, agent: Agent, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     """Each request that waits fails, and the change happens meanwhile."""
-    ask, token = Client.ask, trio.lowlevel.current_trio_token()
+    call, token = Client.call, trio.lowlevel.current_trio_token()
 
     async def change() -> None:
         await agent.register(Service("web"))
-        await agent.ask(FireEvent("deploy"))
+        await agent.call(UserEvents.fire, "deploy")
 
-    async def absent(self: Client, request: Any) -> Any:
-        if getattr(request, "after", None) is None:
-            return await ask(self, request)
+    async def absent(self: Client, method: Any, *args: Any, **kwargs: Any) -> Any:
+        after = kwargs["options"].after if "options" in kwargs else dict(enumerate(args)).get(1)
+        if after is None:
+            return await call(self, method, *args, **kwargs)
         await trio.to_thread.run_sync(lambda: trio.from_thread.run(change, trio_token=token))
         raise Unavailable("no agent was reached")
 
-    monkeypatch.setattr(Client, "ask", absent)
+    monkeypatch.setattr(Client, "call", absent)
     monkeypatch.setattr("catalog_agent.cli.watch.RETRY_SECONDS", 0.1)
     status, _, errors = await run("watch", "--type", kind, "--changes", "1")
     assert (0, "") == (status, errors)
@@ -378,7 +379,7 @@ async def test_each_watch_type_reports_changes(run: Run, agent: Agent, kind: str
             number += 1
             await agent.put("k/1", b"%d" % number)
             await agent.register(Service(f"web{number}"))
-            await agent.ask(FireEvent("deploy"))
+            await agent.call(UserEvents.fire, "deploy")
             await trio.sleep(0.1)
 
     status, out, _ = seen[0]

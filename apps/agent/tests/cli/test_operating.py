@@ -16,7 +16,7 @@ import trustme
 from catalog import Agent, AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog_agent.cli import main
-from catalog_agent.features.events.requests import Events
+from catalog_agent.features.events import UserEvents
 from catalog_agent.registry import open_agent
 
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]
@@ -109,8 +109,8 @@ async def test_a_snapshot_is_saved_inspected_and_restored(
     assert json.loads((await run("snapshot", "save", path, "--json"))[1])["index"]
     await agent.put("after", b"2")
     facts = json.loads((await run("snapshot", "inspect", path, "--json"))[1])
-    assert ("default", version("quorumkit")) == (facts["cluster"], facts["version"])
-    assert (1, True) == (facts["keys"], facts["saved"].endswith("+00:00"))
+    assert (await agent.info())["epoch"] == facts["cluster_id"]
+    assert (1, version("quorumkit")) == (facts["keys"], facts["version"])
     assert json.loads((await run("snapshot", "restore", path, "--json"))[1])["index"]
     assert ("before",) == await agent.keys()
     path.write_bytes(path.read_bytes()[:-1])
@@ -124,7 +124,7 @@ async def test_events_are_fired_and_listed(run: Run, agent: Agent) -> None:
     """The list includes their payloads."""
     assert (0, "no events\n", "") == await run("event", "list")
     fired = json.loads((await run("event", "fire", "deploy", "v2", "--json"))[1])
-    await agent.ask(Events(after=0, wait=LIMIT_SECONDS))  # which may be over already
+    await agent.call(UserEvents.list, after=0, wait=LIMIT_SECONDS)  # which may be over already
     found = json.loads((await run("event", "list", "--json"))[1])
     assert [(fired["id"], "deploy", "v2")] == [
         (one["id"], one["name"], one["payload"]) for one in found

@@ -12,10 +12,10 @@ import trio
 
 from benchmarks.raft.cluster import free_ports
 from catalog import connect
-from catalog.members import Leave, Reload
 from catalog.node.reconcile import SERVERS
+from catalog.operator import AgentControl
 from quorumkit.secret import new_secret
-from tests.catalog.config.test_reload import PATIENCE
+from tests.catalog.conftest import PATIENCE
 
 
 def write(path: Path, address: str, services: str, *, more: str = "") -> None:
@@ -57,12 +57,12 @@ async def test_services_follow_the_file(tmp_path, eventually):
                     "log_level is debug",
                     "needs a restart: hold",
                     "service mail is deregistered",
-                ) == await client.ask(Reload())
+                ) == await client.call(AgentControl.reload)
                 path.write_text("nonsense")
                 with pytest.raises(ValueError, match=r"agent\.toml"):
-                    await client.ask(Reload())
+                    await client.call(AgentControl.reload)
                 assert await has("web")
-                await client.ask(Leave())
+                await client.call(AgentControl.leave)
             with trio.fail_after(PATIENCE):
                 out, err = await trio.to_thread.run_sync(process.communicate)
         finally:
@@ -84,6 +84,8 @@ async def test_a_changed_secret_is_said_to_need_a_restart(tmp_path):
             assert any("listens on" in said for said in process.stderr)
             key.write_text(new_secret())
             async with connect(address, secret=secret) as client:
-                assert ("needs a restart: the changed secret",) == await client.ask(Reload())
+                assert ("needs a restart: the changed secret",) == await client.call(
+                    AgentControl.reload
+                )
         finally:
             process.kill()

@@ -12,7 +12,7 @@ import pytest
 
 from apps.agent.tests.cli.parsing import parse
 from catalog import AgentConfig, ConfigError
-from catalog.cluster.operator import HealthReport, ServerHealth
+from catalog.operator import HealthReport, ServerHealth
 from catalog_agent.cli import connection, main
 from catalog_agent.cli.config_file import parse_settings
 from catalog_agent.cli.health import problem_of
@@ -84,7 +84,7 @@ def test_a_query_does_not_import_the_servers(unused_address):
         [*line, "--agent", unused_address], capture_output=True, text=True, check=False
     )
     modules = {one.rpartition("|")[2].strip() for one in done.stderr.splitlines()}
-    heavy = {"quorum.core.raft", "rumor.core.swim", "catalog.store.store"}
+    heavy = {"quorum.core.raft", "rumor.core.swim", "catalog.node.running"}
     assert {"trio"} == modules & {"trio", *heavy}
 
 

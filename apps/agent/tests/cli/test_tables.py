@@ -13,17 +13,21 @@ from uuid import uuid4
 
 import pytest
 import trio
-from attrs import evolve, frozen
+from attrs import Factory, define, evolve
 
-from catalog import AgentConfig, Command, Feature, Store, Table, open_node
-from catalog.extend import READ, Need
-from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
+import quorum
+from catalog import AccessConfig, AgentConfig, BaseRegistry, Caller, open_catalog
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import Policy, Token
 from catalog_agent.cli import main
 from catalog_agent.cli.tables import _rows
 from catalog_agent.table_rows import for_json
-from tests.catalog.features.acl.test_custom_features import DENY, ROOT
+from quorum.batteries import Table
 
+ROOT = "root"
+DENY = AccessConfig(enabled=True, default_policy="deny", initial_management=ROOT)
 LIMIT_SECONDS = 120
+LISTED = ["models", "Serving", "2", "name,team,digest,since,tags"]
 
 
 @dataclass(frozen=True)
@@ -34,43 +38,32 @@ class Model:
     since: datetime = datetime(2026, 1, 2, tzinfo=UTC)
     tags: frozenset[str] = frozenset({"b", "a"})
 
-
-MODELS = Table(
-    "models",
-    Model,
-    "name",
-    {"team": lambda row: row.team},
-    visible=lambda row: Need("serving", READ, row.team),
-)
+    def visible_to(self, caller: Caller) -> Model | None:
+        return self if caller.may_read("serving", self.team) else None
 
 
-@frozen
-class Put(Command[None]):
-    model: Model
+@define
+class Serving(BaseRegistry):
+    models: Table[str, Model] = Factory(Table)
 
-    def apply(self, db: Store) -> None:
-        db[MODELS].put(self.model)
+    @quorum.command
+    def put(self, model: Model) -> None:
+        self.models.put(model.name, model)
 
-
-@frozen
-class Remove(Command[None]):
-    name: str
-
-    def apply(self, db: Store) -> None:
-        db[MODELS].delete(self.name)
-
-
-SERVING = Feature("serving", [MODELS], [Put, Remove])
+    @quorum.command
+    def remove(self, name: str) -> None:
+        self.models.pop(name)
 
 
 @asynccontextmanager
 async def open_registry(*, protected=False):
     config = AgentConfig.dev(name="n1", bind="127.0.0.1:0")
-    features = (ACL, SERVING) if protected else (SERVING,)
     with trio.fail_after(LIMIT_SECONDS):
-        async with open_node(evolve(config, acl=DENY) if protected else config, *features) as node:
+        async with open_catalog(
+            evolve(config, acl=DENY) if protected else config, Serving()
+        ) as node:
             for model in (Model("ant", "red"), Model("bee\x1b[2J", "blue")):
-                await node.with_token(ROOT * protected).do(Put(model))
+                await node.with_token(ROOT * protected).do(Serving.put, model)
             yield node
 
 
@@ -90,9 +83,7 @@ async def test_tables_and_their_rows_are_listed(run):
         _, rows, _ = await run(node, "table", "models")
         _, red, _ = await run(node, "table", "models", "--where", "team=red", "--json")
 
-    assert [line.split() for line in tables.splitlines()[1:]] == [
-        ["models", "serving", "2", "team"]
-    ]
+    assert [line.split() for line in tables.splitlines()[1:]] == [LISTED]
     assert [line.split()[0] for line in rows.splitlines()] == ["NAME", "ant", "bee?[2J"]
     (row,) = json.loads(red)
     assert (row["name"], row["digest"], sorted(row["tags"])) == ("ant", "/w==", ["a", "b"])
@@ -108,8 +99,8 @@ def test_numbers_that_json_lacks_become_texts():
     ("arguments", "text"),
     [
         (["modls"], "the servers have no table 'modls'"),
-        (["models", "--where", "size=1"], "has no index 'size'"),
-        (["models", "--where", "red"], "must be INDEX=VALUE"),
+        (["models", "--where", "size=1"], "has no field 'size'"),
+        (["models", "--where", "red"], "must be FIELD=VALUE"),
         (["--watch"], "which table?"),
     ],
 )
@@ -128,7 +119,7 @@ async def test_a_table_that_is_too_large_is_shown_in_parts(run):
     """The error says how."""
     async with open_registry() as node:
         for number in range(34):
-            await node.do(Put(Model(str(number), "large", bytes(500_000))))
+            await node.do(Serving.put, Model(str(number), "large", bytes(500_000)))
         status, _, errors = await run(node, "table", "models")
         _, rows, _ = await run(node, "table", "models", "--where", "team=red")
 
@@ -145,7 +136,7 @@ async def test_top_shows_the_servers_and_the_tables(run):
 
     assert status == 0
     assert "leader n1" in out
-    assert ["models", "serving", "2", "team"] in [line.split() for line in out.splitlines()]
+    assert LISTED in [line.split() for line in out.splitlines()]
     assert json.loads(as_json)["tables"][0]["rows"] == 2
 
 
@@ -155,10 +146,10 @@ async def test_a_token_sees_and_counts_only_the_rows_that_it_may_read(run, monke
     policy = Policy(str(uuid4()), "red", json.dumps(rules))
     token = Token(str(uuid4()), str(uuid4()), policies=[policy.id])
     async with open_registry(protected=True) as node:
-        for command in (SetPolicy(policy), SetToken(token)):
-            assert (await node.ask(ChangeAccess(command, acl_token=ROOT))).ok
+        await node.with_token(ROOT).do(Tokens.set_policy, policy)
+        await node.with_token(ROOT).do(Tokens.set_token, token)
 
-        assert "Permission denied" in (await run(node, "table", "models"))[2]
+        assert "no table 'models' that you may read" in (await run(node, "table", "models"))[2]
         for name in ("table", "top"):
             status, out, _ = await run(node, name)
             assert (status, "models" in out) == (0, False)
@@ -168,7 +159,7 @@ async def test_a_token_sees_and_counts_only_the_rows_that_it_may_read(run, monke
         tables = json.loads((await run(node, "table", "--json"))[1])
         assert [row["name"] for row in rows] == ["ant"]
         assert [(one["name"], one["rows"]) for one in tables] == [("models", 1)]
-        assert "Permission denied" in (await run(node, "table", "acl-tokens"))[2]
+        assert "that you may read" in (await run(node, "table", "tokens.token_rows"))[2]
 
 
 @pytest.mark.long
@@ -178,9 +169,16 @@ async def test_a_watch_shows_the_rows_and_then_each_change():
         line = [sys.executable, "-m", "catalog_agent", "table", "models", "--changes", "3"]
         line += ["--where", "team=red", "--agent", node.address]
         process = await nursery.start(partial(trio.run_process, line, stdout=subprocess.PIPE))
-        out = await process.stdout.receive_some()
-        for command in (Put(Model("cat", "red")), Put(Model("cat", "red", b"")), Remove("ant")):
-            await node.do(command)
+        out, lines = b"", 2
+        for command, argument in (
+            (Serving.put, Model("cat", "red")),
+            (Serving.put, Model("cat", "red", b"")),
+            (Serving.remove, "ant"),
+        ):
+            while out.count(b"\n") < lines:  # quick changes would be shown as one
+                out += await process.stdout.receive_some()
+            await node.do(command, argument)
+            lines += 1
         out += b"".join([part async for part in process.stdout])
 
     _, first, *changes = (line.split() for line in out.decode().splitlines())

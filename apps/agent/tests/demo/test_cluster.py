@@ -8,13 +8,16 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 import trio
 
-from catalog import Agent, AgentConfig, Consistency
+from catalog import Agent, AgentConfig
 from catalog_agent.demo import site
 from catalog_agent.demo.cluster import Cluster
 from catalog_agent.demo.load import Ledger, Writer, value_of
 from catalog_agent.demo.processes import Supervisor
 from catalog_agent.demo.scene import Scene
-from catalog_agent.demo.verify import count_lost
+from catalog_agent.demo.verify import count_lost, count_lost_at
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
+from catalog_agent.http.server import serve_http
 from catalog_agent.registry import open_agent
 from quorum.bench.cluster import free_ports
 
@@ -39,17 +42,19 @@ def supervisor() -> Iterator[Supervisor]:
     supervisor.close()
 
 
-@pytest.mark.parametrize("consistency", list(Consistency))
-async def test_a_lost_or_altered_write_is_counted(agent: Agent, consistency: Consistency) -> None:
+@pytest.mark.parametrize("count", [count_lost, count_lost_at])
+async def test_a_lost_or_altered_write_is_counted(agent: Agent, count, nursery) -> None:
     """The check that the demo's verdict rests on does find what is wrong."""
+    _, port = await nursery.start(serve_http, build_app(Site(agent, "dev", "dc1")), f"{HOST}:0")
+    address = agent.address if count is count_lost else f"{HOST}:{port}"
     for key in ("kept", "altered"):
         await agent.put(key, value_of(key))
     written = {key: value_of(key) for key in ("kept", "altered", "missing")}
-    assert await count_lost(written, agent.address, consistency) == 1
+    assert await count(written, address) == 1
 
     await agent.put("altered", b"otherwise")
-    assert await count_lost(written, agent.address, consistency) == 2
-    assert await count_lost({"kept": value_of("kept")}, agent.address, consistency) == 0
+    assert await count(written, address) == 2
+    assert await count({"kept": value_of("kept")}, address) == 0
 
 
 async def test_a_writer_notes_exactly_what_was_acknowledged(agent: Agent) -> None:

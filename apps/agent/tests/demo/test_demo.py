@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from catalog.blocking import connect
-from catalog.cluster.operator import TransferLeadership
+from catalog.operator import Operator
 
 pytestmark = [
     pytest.mark.long,
@@ -230,7 +230,7 @@ def test_the_demo_kills_the_server_that_leads_by_then(environment, started) -> N
     (address,) = re.findall(r"servers started: ([\d.:]+)", text)
     wanted = "s2" if "s1 leads" in text else "s1"
     with connect(address) as registry:
-        registry.ask(TransferLeadership(wanted))
+        registry.call(Operator.transfer_leadership, wanted)
 
     rest = process.communicate(timeout=LIMIT_SECONDS)[0]
 

@@ -24,9 +24,9 @@ from catalog.registry.access.rules import NAMED, UNNAMED
 from catalog.registry.access.values import (
     ANONYMOUS,
     AccessRole,
+    Bearer,
     Identity,
     Policy,
-    Bearer,
     Token,
 )
 from catalog.unchecked import evolve_unchecked

@@ -244,13 +244,13 @@ class Consul:
         new = Policy(
             row["ID"], row["Name"], row["Rules"], row["Description"], row.get("Datacenters") or ()
         )
-        return _row_item("policies", new.name, new, Tokens.set_policy, Tokens.policies, new.id)
+        return _row_item("policies", new.name, new, Tokens.set_policy, Tokens.policies, id=new.id)
 
     async def _role(self, row: Json) -> Item:
         fields = Fields.of(row, "role")
         policies, identities = links_of(fields, "Policies"), identities_of(fields)
         new = AccessRole(row["ID"], row["Name"], row["Description"], policies, identities)
-        return _row_item("roles", new.name, new, Tokens.set_role, Tokens.roles, new.id)
+        return _row_item("roles", new.name, new, Tokens.set_role, Tokens.roles, id=new.id)
 
     async def _token(self, listed: Json) -> Item | None:
         name = f"{listed['AccessorID']} ({listed['Description']})".strip()
@@ -271,7 +271,7 @@ class Consul:
             expires=seconds_of(row["ExpirationTime"]) if row.get("ExpirationTime") else None,
             created=max(seconds_of(row["CreateTime"]), 0.0),
         )
-        return _row_item("tokens", name, new, Tokens.set_token, Tokens.tokens, new.accessor)
+        return _row_item("tokens", name, new, Tokens.set_token, Tokens.tokens, id=new.accessor)
 
     async def _node(self, datacenter: str, checks: dict[str, list[Json]], row: Json) -> Item | None:
         """Return an external node with its services and checks."""
@@ -303,7 +303,7 @@ class Consul:
             self.omit("queries", name, "it needs a session or the service mesh")
             return None
         new = query_of(row["ID"], Fields.of(row, "query"))
-        return _row_item("queries", name, new, Queries.set, Queries.get, new.id)
+        return _row_item("queries", name, new, Queries.set, Queries.get, id=new.id)
 
 
 def _reason(error: BaseException) -> str:
@@ -318,7 +318,13 @@ def _manages(row: Json) -> bool:
 
 
 def _row_item(
-    kind: str, name: str, row: object, command: Callable[..., Any], query: Callable[..., Any], id: str
+    kind: str,
+    name: str,
+    row: object,
+    command: Callable[..., Any],
+    query: Callable[..., Any],
+    *,
+    id: str,
 ) -> Item:
     """Return the item for a row that one command writes, and that one query finds by its ID."""
 

@@ -42,7 +42,7 @@ async def table(
     With --watch and --json it prints one object per line: first all rows, then the changes.
 
     Args:
-        where: Only the rows with a value in a field, as FIELD=VALUE.
+        where: Only the rows with a value in a field, as FIELD=VALUE; key=VALUE selects one row.
         watch: Then show the changes; of several quick ones only their total effect.
         changes: Watch, and end after this many changes.
 

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator
 from math import inf
 from pathlib import Path
 
+import httpx
 import trio
 from attrs import frozen
 
@@ -81,7 +82,7 @@ async def _main(options: Options) -> int:
                 nursery.start_soon(interrupt, signals)
                 await _play(options, scene, supervisor)
                 nursery.cancel_scope.cancel()
-        except* (ChildDied, Failure, catalog.CatalogError, OSError) as group:
+        except* (ChildDied, Failure, catalog.CatalogError, OSError, httpx.HTTPError) as group:
             scene.fail(sentence(first_error(group)))
         finally:
             supervisor.close()

@@ -10,13 +10,12 @@ from __future__ import annotations
 import trio
 from attrs import define, field
 
-from catalog import Consistency
 from catalog_agent.demo.cluster import AgentProcess, Cluster
 from catalog_agent.demo.consumer_monitor import ConsumerMonitor
 from catalog_agent.demo.load import Ledger, Writer, start_writers, stop_writers
 from catalog_agent.demo.processes import Child
 from catalog_agent.demo.scene import Scene
-from catalog_agent.demo.verify import count_lost
+from catalog_agent.demo.verify import count_lost, count_lost_at
 from catalog_agent.exit_status import Failure
 
 START_SECONDS = 120.0
@@ -241,7 +240,7 @@ class Story:
         )
         if level is None:
             return
-        lost = await count_lost(written, old.address, Consistency.STALE)
+        lost = await count_lost_at(written, old.http)
         scene.check(lost == 0, f"{old.name} itself lacks {lost} of the acknowledged writes")
         if lost == 0:
             scene.tell(f"{old.name} itself has all of them too (read from its own copy)", "good")
