@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 from attrs import asdict, field, frozen
@@ -19,8 +19,9 @@ from catalog.servers.servers import Servers
 from catalog.statistics import NodeStatistics
 from quorumkit.addresses import format_address
 
-LeaderWork: TypeAlias = Callable[["Agent"], Awaitable[float | None]]
-"""See `on_leader` of `open_catalog`."""
+LeaderWork: TypeAlias = Callable[[Any], Any]
+"""See `on_leader` of `open_catalog`. With `catalog.aio` or `catalog.blocking` it gets their
+`Agent`, and runs in the user's loop, or in a thread."""
 
 
 @frozen

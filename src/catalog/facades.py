@@ -1,29 +1,75 @@
-"""Base classes of `catalog.aio` and `catalog.blocking`, which need no call into the trio thread."""
+"""What `catalog.aio` and `catalog.blocking` have in common: all that needs no call into trio."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
+from functools import wraps
+from typing import Any, Final, Generic, TypeVar
 
-from catalog.errors import CatalogError, Indeterminate, NoServers
-from catalog.client.base import Registry
+import quorum
+from catalog.agent import Agent, LeaderWork
 from catalog.client.keep import KeptRow
-from catalog.node.running import RunningNode
-from catalog.watch.subscriptions import BaseSubscription
+from catalog.client.locks import Held, Lease, LiveSession
+from catalog.client.subscriptions import BaseSubscription
+from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
+from catalog.registry.base import BaseRegistry
+from catalog.registry.keys.values import FencingToken
 from quorumkit.bridge.callers import C, Facade
-from quorumkit.bridge.portal import Ended
+from quorumkit.bridge.portal import Ended, Portal, with_portal
+from quorumkit.bridge.user_functions import Adapt, adapted
 
+L = TypeVar("L", bound=Lease)
 T = TypeVar("T")
 V = TypeVar("V")
-if TYPE_CHECKING:  # with the default, users can write `Registry` without an argument
-    import typing_extensions
 
-    R_co = typing_extensions.TypeVar("R_co", bound=Registry, default=Registry, covariant=True)
-else:
-    R_co = TypeVar("R_co", bound=Registry, covariant=True)
+LAPSED: Final = "the session was closed, or not renewed within its TTL: others may hold its keys"
+
+
+class LeaseFacade(Facade[C, L]):
+    """A lock or session that the servers can revoke before its `with` block ends."""
+
+    @property
+    def lost(self) -> str:
+        """The reason for the loss; empty if nothing was lost."""
+        return self.inner.lost or (LAPSED if self.inner.has_lapsed else "")
+
+    def check(self) -> None:
+        """Raise `SessionLost` after a loss. Call it before each step that needs the lock."""
+        if lost := self.lost:
+            raise SessionLost(lost)
+
+
+class HeldFacade(LeaseFacade[C, Held]):
+    """The state of a `catalog.Held`."""
+
+    @property
+    def key(self) -> str:
+        """The name of the key."""
+        return self.inner.key
+
+    @property
+    def token(self) -> FencingToken:
+        """The fencing token: show it to the protected resource. It grows with each holder."""
+        return self.inner.token
+
+
+class SessionFacade(LeaseFacade[C, LiveSession]):
+    """The state of a `catalog.LiveSession`."""
+
+    @property
+    def id(self) -> str:
+        """The session's ID, for `acquire` and `release`."""
+        return self.inner.id
 
 
 class KeptRowFacade(Facade[C, KeptRow[T]]):
     """The state of a `catalog.KeptRow`."""
+
+    @property
+    def key(self) -> str:
+        """The key of the row in its table."""
+        return self.inner.key
 
     @property
     def lost(self) -> str:
@@ -55,31 +101,61 @@ class SubscriptionFacade(Generic[V, T]):
         return self._subscription.index
 
 
-class MemberFacade:
-    """The properties that `catalog.RunningNode` and `catalog.Agent` have in common."""
+class AgentFacade:
+    """The name and the addresses of a `catalog.Agent`."""
 
-    inner: Any
+    inner: Agent
 
     @property
     def name(self) -> str:
-        """The name of the node."""
-        return self._node.name
+        """The name of the agent and of its node."""
+        return self.inner.name
 
     @property
     def address(self) -> str:
-        """`host:port` at which other nodes and clients reach this one."""
-        return self._node.address
+        """`host:port` at which other agents and clients reach this one."""
+        return self.inner.address
 
     @property
     def address_wan(self) -> str | None:
         """`host:port` at which servers of other data centres reach this one; `None`: nowhere."""
-        return self._node.address_wan
+        return self.inner.address_wan
 
-    @property
-    def _node(self) -> RunningNode:
-        return self.inner  # type: ignore[no-any-return]
+
+def adapt_argument(facade: Callable[[Portal, Agent], object], argument: Any, adapt: Adapt) -> Any:
+    """Return an argument of `open_catalog` whose functions run where the user's code runs."""
+    if isinstance(argument, BaseRegistry | type):
+        return argument
+    if isinstance(argument, Iterable):
+        return [_adapt_work(work, facade, adapt) for work in argument]
+    return adapted(argument, adapt)
+
+
+def _adapt_work(
+    work: LeaderWork, facade: Callable[[Portal, Agent], object], adapt: Adapt
+) -> LeaderWork:
+    if adapt(work) is work:  # trio runs it, so it needs no facade
+        return work
+
+    @wraps(work)
+    async def run(agent: Agent) -> Any:
+        # The portal ends with this run. So a thread, which cannot be cancelled, can do nothing more
+        # through its facade once the leadership has ended.
+        async with with_portal(nullcontext()) as (portal, _):
+            try:
+                return await adapt(lambda: work(facade(portal, agent)))()
+            except Exception as error:  # noqa: BLE001 - the portal would wrap it in a group
+                failure = error
+        raise failure
+
+    return run
 
 
 def ended(error: Ended) -> CatalogError:
     """Return the error for a call that was running, or came, when the connection ended."""
     return Indeterminate(error.reason) if error.in_doubt else NoServers(error.reason)
+
+
+def stopped(error: Ended) -> quorum.Stopped:
+    """Return that error for a server of `open_replica`, whose errors are those of `quorum`."""
+    return quorum.Stopped(error.reason, in_doubt=error.in_doubt)

@@ -19,10 +19,10 @@ __all__ = ["quorum_cluster"]
 def quorum_cluster() -> Iterator[Callable[..., Any]]:
     """Start real servers in memory, which a test can kill, restart and partition.
 
-    `quorum_cluster(Counter)` takes a replicated class, and `quorum_cluster(GPUS, ...)` features of
-    `catalog`. It returns a `pytest_quorumkit.cluster.Cluster` that has a leader; await it in an
-    asyncio test. `servers=` is 3 by default. Other keywords are those of `open_cluster` in
-    `quorum.testing` or `catalog.testing`.
+    `quorum_cluster(Counter)` takes a replicated class, which may be a registry of `catalog`. It
+    returns a `pytest_quorumkit.cluster.Cluster` that has a leader; await it in an asyncio test.
+    `servers=` is 3 by default. Other keywords are those of `open_cluster` in `quorum.testing` or
+    `catalog.testing`.
 
     The servers stop after the test, which then has an error if one failed or their states differ.
     """

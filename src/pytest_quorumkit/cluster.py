@@ -7,6 +7,7 @@ and works with any plugin for async tests.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
@@ -28,7 +29,7 @@ class _Names(Facade[C, Servers]):
         return self.inner.names
 
     def __getitem__(self, name: str) -> Any:
-        """Return a server's replica, or its node of `catalog`. A restart makes a new one."""
+        """Return a server's replica, or its agent of `catalog`. A restart makes a new one."""
         return self.inner.facade(name, type(self.callers))
 
 
@@ -52,7 +53,9 @@ class AsyncioCluster(_Names[AsyncioCallers]):
     heal = awaited(as_async(Servers.heal))
 
 
-def start_cluster(stack: ExitStack, *what: Any, servers: int = 3, **options: Any) -> Any:
+def start_cluster(
+    stack: ExitStack, make: Callable[[], Any], /, *, servers: int = 3, **options: Any
+) -> Any:
     """Start servers that run until the stack is closed; in asyncio, return a coroutine for that."""
     if trio.lowlevel.in_trio_task():
         raise RuntimeError(
@@ -61,7 +64,7 @@ def start_cluster(stack: ExitStack, *what: Any, servers: int = 3, **options: Any
         )
 
     def start() -> Cluster:
-        manager = open_servers(what, servers, options)
+        manager = open_servers(make, servers, options)
         return stack.enter_context(open_facade(manager, Cluster, make_error))
 
     async def start_in_asyncio() -> AsyncioCluster:

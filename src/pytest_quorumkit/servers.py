@@ -33,7 +33,7 @@ class _Package:
     """The operations on a cluster of one package."""
 
     running: Mapping[str, Any]
-    """The replicas or nodes, by name."""
+    """The replicas or agents, by name."""
     rafts: Callable[[], Iterable[quorum.Server]]
     start: Callable[[str], Awaitable[object]]
     crash: Callable[[str], Awaitable[object]]
@@ -53,7 +53,7 @@ class Servers:
         """Each server has a portal of its own, so that the calls to it end when it is killed."""
 
     def facade(self, name: str, callers: type[Callers[Any]]) -> object:
-        """Return a running server's replica or node, for this kind of callers."""
+        """Return a running server's replica or agent, for this kind of callers."""
         self._check(name)
         if name not in self._running:
             raise LookupError(f"{name} is killed: restart it, or ask another server")
@@ -122,13 +122,15 @@ async def _run_portal(*, task_status: trio.TaskStatus[Portal]) -> None:
 
 @asynccontextmanager
 async def open_servers(
-    what: Sequence[Any], count: int, options: dict[str, Any]
+    make: Callable[[], Any], count: int, options: dict[str, Any]
 ) -> AsyncIterator[Servers]:
-    """Run servers of one class, or of features, from their first leader on."""
+    """Run servers of a replicated class, or agents of a registry, from their first leader on."""
+    if not callable(make):
+        raise TypeError("give `quorum_cluster` one class, and not an object of it")
     if count < 1:
         raise ValueError(f"servers is {count}, must be at least 1")
-    open_package = _open_replicas if len(what) == 1 and callable(what[0]) else _open_nodes
-    async with open_package(what, count, options) as package, background_tasks() as nursery:
+    open_package = _open_agents if _makes_registry(make) else _open_replicas
+    async with open_package(make, count, options) as package, background_tasks() as nursery:
         servers = Servers(package, nursery)
         for name in servers.names:
             await servers.attach(name)
@@ -136,6 +138,15 @@ async def open_servers(
         yield servers
         package.heal()
         await _catch_up(list(package.rafts()))
+
+
+def _makes_registry(make: Callable[[], Any]) -> bool:
+    kind = make if isinstance(make, type) else type(make())
+    if not issubclass(kind, quorum.Guarded):
+        return False
+    from catalog import BaseRegistry  # noqa: PLC0415 - most classes need nothing of `catalog`
+
+    return issubclass(kind, BaseRegistry)
 
 
 async def _catch_up(servers: Sequence[quorum.Server]) -> None:
@@ -148,10 +159,10 @@ async def _catch_up(servers: Sequence[quorum.Server]) -> None:
 
 @asynccontextmanager
 async def _open_replicas(
-    what: Sequence[Any], count: int, options: dict[str, Any]
+    make: Callable[[], Any], count: int, options: dict[str, Any]
 ) -> AsyncIterator[_Package]:
     options = {"names": [f"s{number + 1}" for number in range(count)], **options}
-    async with quorum.testing.open_cluster(what[0], **options) as cluster:
+    async with quorum.testing.open_cluster(make, **options) as cluster:
         if not cluster.replicas:
             raise TypeError("this is a `StateMachine`: use `quorum.testing.open_cluster` for it")
         yield _Package(
@@ -167,16 +178,14 @@ async def _open_replicas(
 
 
 @asynccontextmanager
-async def _open_nodes(
-    what: Sequence[Any], count: int, options: dict[str, Any]
+async def _open_agents(
+    make: Callable[[], Any], count: int, options: dict[str, Any]
 ) -> AsyncIterator[_Package]:
-    from catalog import Feature, aio, blocking, testing  # noqa: PLC0415 - a class needs none of it
+    from catalog import aio, blocking, testing  # noqa: PLC0415 - other classes need none of it
     from catalog.facades import ended  # noqa: PLC0415 - as above
 
-    if not what or not all(isinstance(one, Feature) for one in what):
-        raise TypeError("give `quorum_cluster` one class (not an object of it), or features")
     options = {"clients": 0, **options}
-    async with testing.open_cluster(*what, servers=count, **options) as cluster:
+    async with testing.open_cluster(make, servers=count, **options) as cluster:
         yield _Package(
             running=cluster.nodes,
             rafts=lambda: [server.raft for server in cluster.servers],
@@ -184,6 +193,6 @@ async def _open_nodes(
             crash=cluster.crash,
             partition=cluster.partition,
             heal=cluster.heal,
-            facades={AsyncioCallers: aio.RunningNode, ThreadCallers: blocking.RunningNode},
+            facades={AsyncioCallers: aio.Agent, ThreadCallers: blocking.Agent},
             make_error=ended,
         )

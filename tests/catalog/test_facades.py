@@ -6,6 +6,8 @@ import asyncio
 import threading
 import time
 from collections.abc import Iterator
+from math import inf
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -14,9 +16,12 @@ from catalog import (
     AgentConfig,
     Catalog,
     Change,
+    ChangeKind,
     Indeterminate,
     NoServers,
+    ReadOptions,
     Refused,
+    Registrar,
     Service,
     SessionLost,
     TtlCheck,
@@ -26,6 +31,7 @@ from catalog import (
     open_catalog,
 )
 from catalog.blocking import fail_after, within
+from catalog.registry.keys.part import Keys
 from quorumkit.errors import IN_DOUBT
 
 PATIENCE = 30.0
@@ -105,6 +111,83 @@ def test_a_subscription_is_iterated(registry):
         assert () == next(keys)
         registry.put("k/1", b"x")
         assert "k/1" == next(keys).key
+
+
+def test_threads_call_the_class_and_the_agent(registry):
+    """Each kind of call passes on its arguments, also by keyword."""
+    index = registry.do(Keys.put, "a", value=b"1")
+    assert b"1" == registry.read(Keys.get, key="a").value.value
+    assert ("a",) == registry.look(Keys.names, prefix="a").value
+    assert index == registry.query(ReadOptions(after=index - 1), Keys.get, key="a").index
+    assert registry.call(Registrar.service, service_id="unknown") is None
+    names = registry.watch(Keys.names, prefix="b")
+    assert () == next(names).value
+    registry.put("b", b"2")
+    assert ("b",) == next(names).value
+    assert names.connected
+
+
+def test_asyncio_calls_the_class_and_the_agent(address):
+    """Each kind of call passes on its arguments, also by keyword."""
+
+    async def main():
+        async with asyncio.timeout(PATIENCE), aio.connect(address) as registry:
+            names = registry.watch(Keys.names, prefix="c")
+            assert () == (await anext(names)).value
+            index = await registry.do(Keys.put, "c", value=b"1")
+            assert ("c",) == (await anext(names)).value
+            assert b"1" == (await registry.read(Keys.get, key="c")).value.value
+            assert ("c",) == (await registry.look(Keys.names, prefix="c")).value
+            changed = await registry.query(ReadOptions(after=index - 1), Keys.get, key="c")
+            assert index == changed.index
+            assert await registry.call(Registrar.service, service_id="unknown") is None
+            await registry.delete("c")
+
+    asyncio.run(main())
+
+
+def test_a_subscription_stays_current_while_its_thread_does_other_work(registry):
+    """Nobody iterates over it. After its block it yields what is left, and ends."""
+    with (
+        registry.subscribe("idle") as idle,
+        registry.registered(Service("idle", tags=["v1"])) as index,
+    ):
+        deadline = time.monotonic() + PATIENCE
+        while idle.index < index:
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+        assert idle.known
+        assert 1 == len(idle.lookup(tag="v1").instances)
+        assert () == idle.lookup(tag="v2").instances
+    with fail_after(PATIENCE):
+        assert isinstance(list(idle)[0], View)  # noqa: RUF015 - the iteration must end
+    assert not idle.connected
+
+
+def test_asyncio_misses_no_change_of_a_subscription_when_a_wait_is_cancelled(address):
+    """That holds for services and for keys."""
+
+    async def give_up(subscription):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(subscription), 0.02)
+
+    async def main():
+        async with asyncio.timeout(PATIENCE), aio.connect(address) as registry:
+            async with registry.subscribe("late") as late:
+                assert () == (await anext(late)).instances
+                await give_up(late)
+                async with registry.registered(Service("late", tags=["v1"])):
+                    assert ChangeKind.ADDED is (await anext(late)).kind
+                    assert 1 == len((await late.lookup(tag="v1")).instances)
+                assert ChangeKind.REMOVED is (await anext(late)).kind
+            async with registry.subscribe_keys("late/") as keys:
+                assert () == await anext(keys)
+                await give_up(keys)
+                await registry.put("late/1", b"x")
+                assert "late/1" == (await anext(keys)).key
+            await registry.delete("late/1")
+
+    asyncio.run(main())
 
 
 @pytest.mark.long
@@ -210,7 +293,8 @@ def test_a_holder_learns_that_its_ttl_is_over_while_trio_is_busy(registry, monke
     with registry.lock("busy") as held, monkeypatch.context() as patch:
         registry.callers.portal.call_soon(keep_busy)
         assert is_busy.wait(PATIENCE)
-        patch.setattr(held.inner.session, "_alive_until", 0.0)  # the tests' clock ignores pauses
+        later = SimpleNamespace(current_time=lambda: inf)  # the tests' clock ignores pauses
+        patch.setattr(held.inner.session, "_clock", later)
         lost = held.lost
         patch.undo()
         resume.set()
@@ -270,6 +354,5 @@ def test_asyncio_is_cancelled_when_it_loses_a_lock(address):
 @pytest.mark.parametrize("facades", [aio, blocking], ids=["aio", "blocking"])
 def test_nothing_is_missing(facades):
     """Every method of a catalog is there."""
-    for_features = {"is_remote", "multiplexed"}
-    methods = {name for name in dir(Catalog) if name[0].islower()} - for_features
+    methods = {name for name in dir(Catalog) if name[0].islower()}
     assert methods <= set(dir(facades.Catalog))

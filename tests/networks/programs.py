@@ -40,10 +40,10 @@ def client(servers, timeout, secret_file):
 def agent(name, bind, *join):
     """Run an agent of the registry; the one without a seed is the server."""
     from catalog import AgentConfig  # noqa: PLC0415 - the other programs start faster without it
-    from catalog.blocking import open_node  # noqa: PLC0415
+    from catalog.blocking import open_catalog  # noqa: PLC0415
 
     role = {"join": join} if join else {"server": True, "bootstrap_expect": 1, "data_dir": "data"}
-    with open_node(AgentConfig(name, bind=bind, **role)) as node:
+    with open_catalog(AgentConfig(name, bind=bind, **role)) as node:
         print("leader:", node.wait_leader())
         signal.pause()
 
@@ -73,9 +73,9 @@ def named_agent(name, role):
 
 def registry_client(address):
     """Ask an agent who leads."""
-    from catalog.blocking import connect_node  # noqa: PLC0415
+    from catalog.blocking import connect  # noqa: PLC0415
 
-    with connect_node(address) as node:
+    with connect(address) as node:
         print("leader:", node.info()["leader"])
 
 

@@ -8,9 +8,10 @@ from importlib import import_module
 
 import pytest
 import trio
-from attrs import frozen
+from attrs import define
 
 import catalog
+import quorum
 import rumor
 import rumor.aio
 import rumor.blocking
@@ -20,6 +21,9 @@ FOR_TRIO_ONLY = {
     # `submit` returns a handle that only the trio thread may use; `propose` is built on it. A
     # lease must be published within that thread, before its messages leave.
     "quorum.Server": {"submit", "publish_lease"},
+    # They serve a program that runs trio itself: one takes its streams, and the other an object
+    # that queries use in that thread.
+    "quorum.Replica": {"attach", "serve_client"},
     # `open_agent` and the agent itself call these, to drive the objects that users get.
     "rumor.Agent": {"close", "run"},
     "rumor.ClusterKeys": {"execute"},
@@ -27,13 +31,9 @@ FOR_TRIO_ONLY = {
     "rumor.Subscription": {"close", "put_nowait"},
     # The client calls these, to drive the objects that users get.
     "catalog.Held": {"has_lapsed", "lose"},
-    "catalog.LiveSession": {"create", "end", "give_back", "has_lapsed", "keep", "lose"}
-    | {"reserve", "wait_news"},
+    "catalog.KeptRow": {"block"},
+    "catalog.LiveSession": {"block", "give_back", "has_lapsed", "lose", "reserve", "wait_news"},
     "catalog.Subscription": {"run", "without_task"},
-    # These are for the parts of a feature (`catalog.extend`), which are tasks of the node.
-    "catalog.RunningNode": {"ask_as_agent", "enter", "find_part", "is_elsewhere", "part"}
-    | {"relay", "start"},
-    "catalog.RunningServer": {"part", "run", "while_leading"},
 }
 
 
@@ -108,17 +108,16 @@ def test_a_seed_function_of_a_program_without_a_loop_may_block():
         assert bob.join([find]) == 1
 
 
-@frozen
-class Echo(catalog.Command[str]):
-    text: str
-
-    def apply(self, db):
-        return self.text
+@define
+class Echoing(catalog.BaseRegistry):
+    @quorum.command
+    def echo(self, text: str) -> str:
+        return text
 
 
 def open_server(flavour, work):
-    feature = catalog.Feature("work", commands=[Echo], on_leader=[work])
-    return flavour.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), feature)
+    config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
+    return flavour.open_catalog(config, Echoing(), on_leader=[work])
 
 
 def test_work_on_the_leader_runs_in_the_loop_of_its_user_and_is_cancelled_there():
@@ -129,7 +128,7 @@ def test_work_on_the_leader_runs_in_the_loop_of_its_user_and_is_cancelled_there(
 
         async def work(leader):
             try:
-                results.put_nowait(await leader.do(Echo("done")))
+                results.put_nowait(await leader.do(Echoing.echo, "done"))
                 await asyncio.Event().wait()
             finally:
                 await asyncio.sleep(0)
@@ -147,16 +146,16 @@ def test_a_thread_cannot_go_on_with_the_work_of_a_leader_that_has_ended():
     leaders, has_begun, may_end = [], threading.Event(), threading.Event()
 
     def work(leader):
-        leaders.append((leader, leader.do(Echo("done")), leader.knows_all_members))
+        leaders.append((leader, leader.do(Echoing.echo, "done"), leader.server.is_leader))
         has_begun.set()
         may_end.wait(30)
 
     with open_server(catalog.blocking, work):
         assert has_begun.wait(30)
-    ((leader, result, _),) = leaders
-    assert result == "done"
+    ((leader, result, is_leader),) = leaders
+    assert ("done", True) == (result, is_leader)
     with pytest.raises(catalog.Unavailable):
-        leader.do(Echo("late"))
+        leader.do(Echoing.echo, "late")
     may_end.set()
 
 
@@ -164,7 +163,7 @@ def test_a_node_under_asyncio_can_be_operated():
     """It has readiness, statistics, a handover and a leave, as under trio."""
 
     async def main():
-        async with catalog.aio.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0")) as node:
+        async with catalog.aio.open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0")) as node:
             deadline = time.monotonic() + 30
             while not await node.is_ready():
                 assert time.monotonic() < deadline

@@ -1,4 +1,4 @@
-"""The fixture `quorum_cluster` serves plain tests and asyncio tests, for classes and features."""
+"""The fixture `quorum_cluster` serves plain tests and asyncio tests, for classes and registries."""
 
 import asyncio
 import itertools
@@ -14,7 +14,7 @@ import pytest
 from attrs import define
 
 import catalog
-from examples.gpus import GPUS, WORKERS, Worker, Workers
+from examples.gpus import Gpus, Worker
 from pytest_quorumkit import quorum_cluster  # noqa: F401 - also if this tree is not installed
 from pytest_quorumkit.cluster import start_cluster
 from quorum import Config, ConfigError, MachineFailed, Stopped, command
@@ -87,7 +87,7 @@ def test_the_error_of_a_server_that_cannot_start_reaches_the_test(quorum_cluster
 @pytest.mark.long
 def test_features_leave_the_threads_of_the_application_alone(quorum_cluster):
     """In the trio thread, a job would stop all servers for as long as it runs."""
-    quorum_cluster(GPUS, servers=1)
+    quorum_cluster(Gpus, servers=1)
     lock, threads = quorum_cluster(Lock, config=FAST, servers=1)["s1"], queue.Queue()
     with leading(lock, lambda _token: threads.put(threading.get_ident())):
         assert lock.peek(lambda _lock: threading.get_ident()) != threads.get(timeout=60)
@@ -95,20 +95,20 @@ def test_features_leave_the_threads_of_the_application_alone(quorum_cluster):
 
 @pytest.mark.long
 def test_features_have_the_same_faults(quorum_cluster):
-    """A killed node raises the error of `catalog`."""
+    """A killed agent raises the error of `catalog`."""
     worker = Worker("w1", "h100")
 
     async def main():
-        cluster = await quorum_cluster(GPUS)
+        cluster = await quorum_cluster(Gpus)
         node = cluster[first := await cluster.leader()]
         await cluster.kill(first)
         with pytest.raises(catalog.NoServers):
-            await node.read(Workers())
+            await node.read(Gpus.listed)
         await cluster.restart(first)
         await cluster.partition(second := await cluster.leader())
-        async with cluster[await cluster.leader()].keep(WORKERS, worker):
+        async with cluster[await cluster.leader()].keep(Gpus.offer, worker):
             await cluster.heal()
-            async for workers in cluster[second].watch(Workers()):
+            async for workers in cluster[second].watch(Gpus.listed):
                 if workers == (worker,):
                     break
 

@@ -252,9 +252,9 @@ def test_the_functions_for_trio_name_those_for_asyncio():
             ("quorum", quorum.open_replica("a", Counter(), storage=storage, links=links)),
             ("quorum", quorum.connect("127.0.0.1:1")),
             ("rumor", rumor.open_agent("a")),
-            ("catalog", catalog.open_node(catalog.AgentConfig.dev())),
+            ("catalog", catalog.open_catalog(catalog.AgentConfig.dev())),
             ("catalog", catalog.open_replica(catalog.AgentConfig.dev(), Counter())),
-            ("catalog", catalog.connect_node("127.0.0.1:1")),
+            ("catalog", catalog.connect("127.0.0.1:1")),
         ):
             with pytest.raises(RuntimeError, match=f"from `{package}.aio`"):
                 async with manager:

@@ -34,7 +34,7 @@ import quorum.testing
 import rumor.testing
 from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Status
-from catalog.features.local import probes
+from catalog.node.local import probes
 from quorum import Config, JournalStorage, Members, SnapshotFailed, TcpLinks, open_replica
 from quorum.batteries import Counter
 from quorum.config import Tuning

@@ -19,12 +19,15 @@ from dataclasses import asdict, dataclass, replace
 from uuid import uuid4
 
 import httpx
+from attrs import Factory, define
 from fastapi import FastAPI, Response
 
 import catalog
-from catalog import Command, Feature, Query, Service, Store, Table
+import quorum
+from catalog import Holder, KeptTable, Registry, Service
 from catalog_balancer import Balancers, Registered
 from catalog_balancer.httpx import AsyncTransport
+from quorum.batteries import Table
 
 FEE = 50
 """Cents that the warehouse charges for each order."""
@@ -46,41 +49,31 @@ class Worker:
     name: str
 
 
-ORDERS = Table("orders", Order, key="key")
-WORKERS = Table("workers", Worker, key="name", ttl=10)
+@define
+class Warehouse(Registry):
+    """The standard registry, with two more tables."""
 
+    orders: Table[str, Order] = Factory(Table)
+    workers: KeptTable[Worker] = Factory(KeptTable)
 
-@dataclass(frozen=True)
-class AddOrders(Command[None]):
-    """Store all of these orders."""
+    @quorum.command
+    def add_orders(self, orders: tuple[Order, ...]) -> None:
+        """Store all of these orders."""
+        for order in orders:
+            self.orders.put(order.key, replace(order, fee=FEE))
 
-    orders: tuple[Order, ...]
+    @quorum.command
+    def add_worker(self, worker: Worker, holder: Holder) -> None:
+        """List a worker, until ten seconds after its process has died."""
+        self.workers.hold(worker.name, worker, holder, ttl=10)
 
-    def apply(self, db: Store) -> None:
-        for order in self.orders:
-            db[ORDERS].put(replace(order, fee=FEE))
+    def all_orders(self) -> tuple[Order, ...]:
+        """Return all orders."""
+        return tuple(self.orders.scan().values())
 
-
-@WORKERS.on_keep
-@dataclass(frozen=True)
-class AddWorker(Command[None]):
-    """List a worker."""
-
-    worker: Worker
-
-    def apply(self, db: Store) -> None:
-        db[WORKERS].put(self.worker)
-
-
-@dataclass(frozen=True)
-class Orders(Query[tuple[Order, ...]]):
-    """Return all orders."""
-
-    def run(self, db: Store) -> tuple[Order, ...]:
-        return db[ORDERS].all()
-
-
-WAREHOUSE = Feature("warehouse", [ORDERS, WORKERS], [AddOrders, AddWorker], [Orders])
+    def counts(self) -> dict[str, int]:
+        """Return the numbers of orders and workers."""
+        return {"orders": len(self.orders), "workers": len(self.workers.scan())}
 
 
 async def run_server(name: str, bind: str, directory: str, founders: str, *seeds: str) -> None:
@@ -97,23 +90,30 @@ async def run_server(name: str, bind: str, directory: str, founders: str, *seeds
         bootstrap_expect=int(founders),
         data_dir=directory,
     )
-    async with catalog.aio.open_catalog(config, WAREHOUSE) as registry:
+    async with catalog.aio.open_catalog(config, Warehouse()) as registry:
         await registry.left.wait()
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    """Give each worker its row, a balancer, and local copies of both tables."""
+    """Give each worker its row, a balancer, and the present size of both tables."""
     agent, state = os.environ["CATALOG_AGENT"], app.state
+    state.counts = {}
+
+    async def follow_counts() -> None:
+        async for counts in state.registry.watch(Warehouse.counts):
+            state.counts = counts
+
     with Balancers(agent) as state.balancers:
         async with (
-            catalog.aio.connect_node(agent, wait=True, hold=60) as state.registry,
-            state.registry.subscribe(ORDERS) as state.orders,
-            state.registry.subscribe(WORKERS) as state.workers,
+            catalog.aio.connect(agent, Warehouse, wait=True, hold=60) as state.registry,
             httpx.AsyncClient(transport=AsyncTransport(state.balancers)) as state.http,
-            state.registry.keep(WORKERS, Worker(uuid4().hex)),
+            state.registry.keep(Warehouse.add_worker, Worker(uuid4().hex)),
+            asyncio.TaskGroup() as tasks,
         ):
+            following = tasks.create_task(follow_counts())
             yield
+            following.cancel()
 
 
 app = FastAPI(lifespan=lifespan)
@@ -129,7 +129,7 @@ def registered_app() -> Registered:
 @app.put("/stock", status_code=201)
 async def store_orders(orders: list[Order]) -> None:
     """Provide the service."""
-    await app.state.registry.do(AddOrders(tuple(orders)))
+    await app.state.registry.do(Warehouse.add_orders, tuple(orders))
 
 
 @app.post("/orders")
@@ -145,8 +145,7 @@ async def show_summary() -> dict[str, object]:
     providers = app.state.balancers["warehouse"].statistics()
     return {
         "worker": os.getpid(),
-        "orders": len(await app.state.orders.view),
-        "workers": len(await app.state.workers.view),
+        **app.state.counts,
         "providers": sorted(each.endpoint.host for each in providers),
     }
 

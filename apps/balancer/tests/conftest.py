@@ -19,9 +19,9 @@ import requests
 from catalog import AgentConfig, blocking
 from catalog_balancer.aiohttp import Middleware
 from catalog_balancer.requests import Adapter
-from tests.catalog.conftest import added_features, agents, issue, unused_address
+from tests.catalog.conftest import agents, issue, registry_type, unused_address
 
-__all__ = ["added_features", "agents", "issue", "unused_address"]
+__all__ = ["agents", "issue", "registry_type", "unused_address"]
 
 ERRORS = (
     httpx.TransportError,

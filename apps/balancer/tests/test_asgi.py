@@ -10,8 +10,16 @@ import pytest
 from attrs import evolve
 
 from apps.balancer.tests.conftest import event_loop, wait_until
-from catalog import AccessConfig, AgentConfig, Catalog, Service, TcpCheck, TtlCheck, blocking
-from catalog.features.local import LocalService
+from catalog import (
+    AccessConfig,
+    AgentConfig,
+    Catalog,
+    Registrar,
+    Service,
+    TcpCheck,
+    TtlCheck,
+    blocking,
+)
 from catalog.node.local.persistence import REGISTRATIONS
 from catalog_balancer import Registered, asgi
 
@@ -99,7 +107,7 @@ def test_the_registration_outlives_its_agent(port, unused_address, tmp_path):
     with serving(Registered(nothing, service, agent=unused_address)):
         for _ in range(2):
             with blocking.open_catalog(config) as agent:
-                wait_until(lambda: agent.ask(LocalService(f"web-127.0.0.1-{port}")))
+                wait_until(lambda: agent.call(Registrar.service, f"web-127.0.0.1-{port}"))
                 wait_until(lambda: agent.lookup("web").instances)
             (tmp_path / REGISTRATIONS).unlink()
 

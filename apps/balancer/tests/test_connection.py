@@ -18,12 +18,14 @@ SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
 
 @pytest.mark.long
 async def test_the_next_client_of_a_balancer_keeps_a_cluster_that_was_learned_late(agents, nursery):
-    """The first client connects before there is one, and ends with an error."""
+    """The first run connects before there is one, and ends with an error."""
     first = await agents.start("s1", server=True, bootstrap_expect=2)
     send, reports = trio.open_memory_channel[str](inf)
 
     async def work(client):
-        assert "s1" in agents.scopes, "the client has reached the other cluster"
+        if "s1" not in agents.scopes:
+            await client.get("owner")
+            pytest.fail("the client has reached the other cluster")
         second = await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
         await second.wait_leader()
         await client.put("owner", b"ours")

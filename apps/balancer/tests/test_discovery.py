@@ -14,21 +14,19 @@ from attrs import evolve
 
 from apps.balancer.tests.conftest import PATIENCE, wait_until
 from catalog import (
-    STANDARD,
     AccessConfig,
     AgentConfig,
     CatalogError,
     ConfigError,
+    Coordinates,
     Service,
     Trust,
     TtlCheck,
+    View,
     blocking,
 )
-from catalog.api import ScopedCatalog
-from catalog.features.coordinates.table import Coordinates
-from catalog.features.local.cached import LookupCache
+from catalog.operator import Wan
 from catalog.testing import open_cluster
-from catalog.wan.requests import Datacenters
 from catalog_balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog_balancer.connection import AgentAccess
 from catalog_balancer.discovery import follow_service
@@ -64,11 +62,10 @@ def test_an_error_tells_an_outage_from_a_service_without_instances(unused_addres
 async def test_a_balancer_knows_of_an_outage_that_begins_later(autojump_clock):
     """It keeps its instances without a majority, and its errors say that they may be old."""
     web = Balancer("web")
-    async with open_cluster(*STANDARD, servers=2, clients=0) as cluster:
-        node = cluster.nodes["s1"]
-        agent = ScopedCatalog(node)
+    async with open_cluster(servers=2, clients=0) as cluster:
+        agent = cluster.nodes["s1"]
         await agent.register(Service("web", port=81))
-        node.nursery.start_soon(follow_service, agent, web)
+        agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(3)
         assert not web.outage
 
@@ -86,12 +83,11 @@ async def test_a_balancer_keeps_its_instances_if_it_starts_again_in_an_outage(au
     """It does so with a new token, for which the agent has no copy, but its own instances."""
     web = Balancer("web")
     web.update([Endpoint("a", "10.0.0.1", 81), Endpoint("b", "10.0.0.2", 82)])
-    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
-        node = cluster.nodes["c1"]
-        agent = ScopedCatalog(node)
+    async with open_cluster(servers=1, clients=1) as cluster:
+        agent = cluster.nodes["c1"]
         await agent.register(Service("web", port=81))
         await cluster.crash("s1")
-        node.nursery.start_soon(follow_service, agent, web)
+        agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(20)
 
         assert [81, 82] == [one.port for one in web.endpoints]
@@ -101,12 +97,11 @@ async def test_a_balancer_that_starts_again_in_an_outage_follows_the_agents_own(
     """It knew only those before its new token, and one has moved since."""
     web = Balancer("web")
     web.update([Endpoint("c1/web", "10.0.0.1", 81)])
-    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
-        node = cluster.nodes["c1"]
-        agent = ScopedCatalog(node)
+    async with open_cluster(servers=1, clients=1) as cluster:
+        agent = cluster.nodes["c1"]
         await agent.register(Service("web", port=82))
         await cluster.crash("s1")
-        node.nursery.start_soon(follow_service, agent, web)
+        agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(5)
 
         assert [82] == [one.port for one in web.endpoints]
@@ -117,15 +112,14 @@ async def test_a_new_worker_keeps_other_data_centres_in_an_outage(autojump_clock
     """The agent knows only its own data centre, and a node of another may have its name."""
     web = Balancer("web")
     web.update([Endpoint("c1/web", "10.9.0.1", 82, priority=1)])
-    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
-        node = cluster.nodes["c1"]
-        agent = ScopedCatalog(node)
+    async with open_cluster(servers=1, clients=1) as cluster:
+        agent = cluster.nodes["c1"]
         await agent.register(Service("web", port=81, terminating=True))
         if has_copy:
-            node.nursery.start_soon(follow_service, agent, Balancer("web"))
+            agent.nursery.start_soon(follow_service, agent, Balancer("web"))
             await trio.sleep(3)
         await cluster.crash("s1")
-        node.nursery.start_soon(follow_service, agent, web)
+        agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(10)
 
         assert [82] == [one.port for one in web.endpoints]
@@ -134,12 +128,11 @@ async def test_a_new_worker_keeps_other_data_centres_in_an_outage(autojump_clock
 async def test_the_last_instance_of_the_agent_leaves_during_an_outage(autojump_clock):
     """Another service may take its port."""
     web = Balancer("web")
-    async with open_cluster(*STANDARD, servers=1, clients=1) as cluster:
-        node = cluster.nodes["c1"]
-        agent = ScopedCatalog(node)
+    async with open_cluster(servers=1, clients=1) as cluster:
+        agent = cluster.nodes["c1"]
         await agent.register(Service("web", port=81))
         await cluster.crash("s1")
-        node.nursery.start_soon(follow_service, agent, web)
+        agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(20)
         assert 81 == port_of(web)
 
@@ -171,10 +164,10 @@ def datacenter(name, *join):
 
 def test_another_data_centre_stands_in():
     """Its instances are known before they are needed, and are left when one returns here."""
-    with datacenter("home") as home, datacenter("away", home.inner.address_wan) as away:
+    with datacenter("home") as home, datacenter("away", home.address_wan) as away:
         away.register(Service("web", port=82))
         home.register(Service("web", port=81))
-        wait_until(lambda: len(home.ask(Datacenters())) == 2)
+        wait_until(lambda: len(home.call(Wan.datacenters)) == 2)
         with Balancers(home.address, config=PATIENT) as balancers:
             web = balancers["web"]
             assert 81 == port_of(web)
@@ -193,9 +186,9 @@ def test_a_new_token_keeps_a_data_centre_whose_servers_are_down(tmp_path, monkey
     token.write_text("old")
     monkeypatch.setenv("CATALOG_TOKEN_FILE", str(token))
     with datacenter("home") as home, Balancers(home.address, config=PATIENT) as balancers:
-        with datacenter("away", home.inner.address_wan) as away:
+        with datacenter("away", home.address_wan) as away:
             away.register(Service("web", port=82), keep=True)
-            wait_until(lambda: len(home.ask(Datacenters())) == 2)
+            wait_until(lambda: len(home.call(Wan.datacenters)) == 2)
             web = balancers["web"]
             assert 82 == port_of(web)
         before = web.endpoints
@@ -224,16 +217,14 @@ def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
         assert ports("service.node.consul") is ports("web.service.example.com") is None
 
 
+def has_copy_of_a_service(agent):
+    copies = list(agent.inner.node.servers.copies._copies.values())
+    return any(one.reply and isinstance(one.reply.value, View) for one in copies)
+
+
 @pytest.mark.long
-def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent(monkeypatch):
+def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent():
     """Another worker has followed the service. Of other services the agent knows its own part."""
-    copies, subscribe = [], LookupCache._subscribe
-
-    def subscribe_noting(cache, key):
-        copies.append(subscribe(cache, key))
-        return copies[-1]
-
-    monkeypatch.setattr(LookupCache, "_subscribe", subscribe_noting)
     with ExitStack() as servers:
         server = servers.enter_context(blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")))
         server.register(Service("web", port=81))
@@ -243,7 +234,7 @@ def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent(monkey
             agent.register(Service("shop", id="b", port=83, checks=[TtlCheck(600)]))
             with Balancers(agent.address, config=PATIENT) as old:
                 assert 81 == port_of(old["web"])
-                wait_until(lambda: copies and copies[0].known)
+                wait_until(lambda: has_copy_of_a_service(agent))
             servers.close()
             with Balancers(agent.address, config=PATIENT) as new:
                 assert 81 == port_of(new["web"])
@@ -375,7 +366,7 @@ def test_the_end_of_the_asyncio_loop_is_no_error_of_follow(agent, caplog):
 
     async def follow(client, balancer):
         starts.append(balancer)
-        async for _ in client.watch(Coordinates()):
+        async for _ in client.watch(Coordinates.find):
             balancer.update([Endpoint("a", "10.0.0.1", 80)])
 
     async def pick(balancers):

@@ -16,6 +16,29 @@ __all__ = ["files"]  # the fixture that writes the programs of the tutorial
 
 APP = Path(__file__).resolve().parents[1]
 CALLING = blocks((APP / "docs" / "calling.md").read_text(), "example")
+PROXY = """
+import quorum
+from attrs import Factory, define, frozen
+from quorum.batteries import Table
+
+@frozen
+class Backend:
+    name: str
+    service: str
+    host: str
+    port: int
+
+@define
+class Proxy(catalog.BaseRegistry):
+    rows: Table[str, Backend] = Factory(Table)
+
+    @quorum.command
+    def add(self, backend: Backend) -> None:
+        self.rows.put(backend.name, backend)
+
+    def backends(self, service: str) -> tuple[Backend, ...]:
+        return tuple(self.rows.where("service", service).values())
+"""
 
 
 @pytest.mark.long
@@ -44,13 +67,13 @@ def test_the_rows_of_a_custom_registry_feed_a_balancer():
     """The first of its two addresses leads nowhere."""
     program = f"""
 import catalog.blocking
-from backends import *
 from catalog_balancer import BalancerConfig
+{PROXY}
 {CALLING["follow"]}
-with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PROXY) as node:
-    node.do(Add(Backend("a", "shop", "10.0.1.1", 8000)))
-    servers = "127.0.0.1:1," + node.address
-    with Balancers(servers, follow=follow, config=BalancerConfig(wait=60)) as balancers:
+with catalog.blocking.open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0"), Proxy()) as agent:
+    agent.do(Proxy.add, Backend("a", "shop", "10.0.1.1", 8000))
+    servers, config = "127.0.0.1:1," + agent.address, BalancerConfig(wait=60)
+    with Balancers(servers, follow=follow, registry_type=Proxy, config=config) as balancers:
         with balancers["shop"].pick() as instance:
             print(instance.address)
 """

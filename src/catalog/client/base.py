@@ -7,8 +7,8 @@ async for free in catalog.watch(Gpus.free, "h100"): ...
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from copy import copy
 from pathlib import Path
 from random import Random
@@ -121,9 +121,10 @@ class BaseCatalog:
         """Read with Consul's options: stale, cached, or waiting until the index has risen."""
         return await self._servers.query(options, query, *args, **kwargs)
 
-    def keep(
+    @asynccontextmanager
+    async def keep(
         self, command: KeepCommand[T], row: T, *, exclusive: bool = False
-    ) -> AbstractAsyncContextManager[KeptRow[T]]:
+    ) -> AsyncIterator[KeptRow[T]]:
         """Write a row of a `KeptTable`, renew it while the block runs, and remove it at the end.
 
         async with catalog.keep(Gpus.offer, Worker("w1", "h100")) as kept:
@@ -142,8 +143,10 @@ class BaseCatalog:
             RowLost: an exclusive block was cancelled, because its row may be gone.
 
         """
+        # A lease needs trio's clock, so it is not made in the thread that calls a facade's `keep`.
         kept = (ExclusiveRow if exclusive else KeptRow)(lambda: self._servers, command, row)
-        return kept.block(self.nursery, self.random)
+        async with kept.block(self.nursery, self.random):
+            yield kept
 
     async def call(self, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a method that the agent itself offers, such as those in `catalog.operator`."""

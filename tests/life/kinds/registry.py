@@ -4,29 +4,29 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from catalog import CatalogError, Consistency
-from catalog.blocking import connect_node
+from quorum import ProposalError
+from quorum.blocking import connect
 from tests.life.kinds.kind import ROOT, Kind, Run, replace_once, uvicorn_command
 from tests.life.load import Batch, Orders
 from tests.life.machines import SECRET, WORKERS, Machine
 from tests.life.waiting import NotYet
 
-NEW_COMMAND = """\
-@dataclass(frozen=True)
-class Cancel{release}(Command[None]):
-    key: str
+NEW_TABLE_AND_COMMAND = """\
+    returns_{release}: Table[str, str] = Factory(Table)
 
-    def apply(self, db):
-        db[ORDERS].delete(self.key)
+    @quorum.command
+    def take_back_{release}(self, keys: tuple[str, ...]) -> None:
+        for key in keys:
+            self.returns_{release}.put(key, "damaged")
 
 """
 CALL_OF_NEW_COMMAND = """\
 import os
-from catalog.blocking import connect_node
-from warehouse import Cancel{release}
+from catalog.blocking import connect
+from warehouse import Warehouse
 
-with connect_node(os.environ["CATALOG_AGENT"]) as registry:
-    registry.do(Cancel{release}("no such order"))
+with connect(os.environ["CATALOG_AGENT"], Warehouse) as registry:
+    registry.do(Warehouse.take_back_{release}, ("an order",))
 """
 
 
@@ -57,14 +57,14 @@ class Registry(Kind):
         from apps.balancer.examples import warehouse  # noqa: PLC0415
 
         try:
-            with connect_node(machine.address, secret=SECRET) as registry:
-                orders = registry.read(warehouse.Orders(), consistency=Consistency.STALE)
-        except CatalogError as error:
+            with connect(machine.address, secret=SECRET) as registry:
+                orders = registry.read(warehouse.Warehouse.all_orders)
+        except ProposalError as error:
             raise NotYet(f"{machine} does not list its orders: {error}") from None
         return {order.key: order.note for order in orders}
 
     def expected_summary(self, orders: int, machines: list[Machine]) -> dict[str, object]:
-        """The subscriptions are current, and so are the kept rows and the balancer's instances."""
+        """The watch is current, and so are the kept rows and the balancer's instances."""
         return {
             "orders": orders,
             "workers": WORKERS * len(machines),
@@ -72,11 +72,16 @@ class Registry(Kind):
         }
 
     def edit(self, code: Path, release: int) -> str:
-        program, place = code / "warehouse.py", "WAREHOUSE = "
-        replace_once(program, place, NEW_COMMAND.format(release=release) + place)
-        replace_once(program, "[AddOrders, ", f"[AddOrders, Cancel{release}, ")
+        program, place = code / "warehouse.py", "    def all_orders("
+        replace_once(program, place, NEW_TABLE_AND_COMMAND.format(release=release) + place)
         (code / "use_release.py").write_text(CALL_OF_NEW_COMMAND.format(release=release))
         return "python use_release.py"
+
+    def add_command(self, code: Path, release: int) -> str:
+        """The call leaves the new table empty."""
+        use_release = self.edit(code, release)
+        replace_once(code / "use_release.py", '("an order",)', "()")
+        return use_release
 
     def change_effect(self, code: Path) -> None:
         replace_once(code / "warehouse.py", "FEE = ", "FEE = 1 + ")

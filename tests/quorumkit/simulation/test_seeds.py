@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from attrs import define, frozen
+from attrs import Factory, define
 
 import catalog
 import catalog.testing
@@ -24,6 +24,7 @@ import quorum
 import quorum.testing
 import rumor
 import rumor.testing
+from quorum.batteries import Table
 from quorumkit.simulation.run import objection
 from quorumkit.simulation.seeds import SEED, SimulationFailed
 
@@ -37,18 +38,13 @@ class Total:
         self.value += 1
 
 
-@frozen
-class Row:
-    name: str
+@define
+class Rows(catalog.BaseRegistry):
+    rows: Table[str, bool] = Factory(Table)
 
-
-ROWS = catalog.Table("rows", Row, "name")
-
-
-@frozen
-class Put(catalog.Command[None]):
-    def apply(self, db):
-        db[ROWS].put(Row("a"))
+    @quorum.command
+    def put(self) -> None:
+        self.rows.put("a", True)
 
 
 def of_quorum(work, **options):
@@ -70,11 +66,10 @@ def of_rumor(work, outcome=lambda _running: None, **options):
 
 def of_catalog(work, **options):
     async def workload(node):
-        await node.do(Put())
+        await node.do(Rows.put)
         await work()
 
-    feature = catalog.Feature("rows", [ROWS], [Put])
-    return catalog.testing.simulate(feature, workload=workload, servers=1, clients=0, **options)
+    return catalog.testing.simulate(Rows, workload=workload, servers=1, clients=0, **options)
 
 
 SIMULATORS = {"quorum": of_quorum, "rumor": of_rumor, "catalog": of_catalog}

@@ -18,7 +18,6 @@ import sniffio
 import trio
 
 import catalog
-from catalog.port.identity import ClusterIdentity
 from catalog_balancer.log import log_event
 from quorumkit.addresses import address_list, parse_address
 from quorumkit.backoff import pauses
@@ -76,11 +75,10 @@ class AgentAccess:
         trust: catalog.Trust | None,
         token: str | None,
         secret: str | None = None,
+        registry_type: type[catalog.BaseRegistry] = catalog.Registry,
     ) -> None:
         self.address, self.trust = _agent(address), _trust(trust)
-        self._secret = secret
-        self._identity = ClusterIdentity()
-        """Keeps all clients, one after the other, with the same cluster."""
+        self._secret, self._registry_type = secret, registry_type
         self._token_file = os.environ.get("CATALOG_TOKEN_FILE", "") if token is None else ""
         self.token = os.environ.get("CATALOG_TOKEN", "") if token is None else token
         if self._token_file:
@@ -99,30 +97,28 @@ class AgentAccess:
         """Run the work with a client until cancelled; start it again after each error.
 
         It is also started again when the token file changes. The work with the old token then goes
-        on for `overlap` seconds.
+        on for `overlap` seconds. All runs share one connection, which stays with its first cluster.
         """
 
-        async def connected() -> None:
-            token = self._current_token()
-            async with catalog.connect_node(
-                self.address, secret=self._secret, trust=self.trust, token=token
-            ) as node:
-                self._identity.check(node.identity.id)
-                self._identity.learn(node.identity.id)
-                node.identity.on_change = lambda: self._identity.learn(node.identity.id)
-                await work(catalog.Client(node))
-
-        async def run(scope: trio.CancelScope) -> None:
+        async def run(client: catalog.Catalog, scope: trio.CancelScope) -> None:
             with scope:
-                await keep_trying(connected, report)
+                await keep_trying(lambda: work(client.with_token(self._current_token())), report)
 
-        async with trio.open_nursery() as nursery:
-            while True:
-                token, scope = self._current_token(), trio.CancelScope()
-                nursery.start_soon(run, scope)
-                while token == self._current_token():  # noqa: ASYNC110 - a file has no event
-                    await trio.sleep(TOKEN_POLL_SECONDS if self._token_file else inf)
-                scope.deadline = trio.current_time() + overlap
+        async def connected() -> None:
+            async with (
+                catalog.connect(
+                    self.address, self._registry_type, secret=self._secret, trust=self.trust
+                ) as client,
+                trio.open_nursery() as nursery,
+            ):
+                while True:
+                    token, scope = self._current_token(), trio.CancelScope()
+                    nursery.start_soon(run, client, scope)
+                    while token == self._current_token():  # noqa: ASYNC110 - a file has no event
+                        await trio.sleep(TOKEN_POLL_SECONDS if self._token_file else inf)
+                    scope.deadline = trio.current_time() + overlap
+
+        await keep_trying(connected, report)
 
     def _current_token(self) -> str:
         """Return the token. A file that is missing or empty is being replaced, and is ignored."""

@@ -17,10 +17,7 @@ import trio
 from attrs import define, evolve, field, frozen
 
 import catalog
-from catalog.features.coordinates import Coordinates
-from catalog.features.local import LocalChecks, LocalServices
-from catalog.features.services import CheckState
-from catalog.operator import Datacenters, Info
+from catalog.operator import AgentStatus, Wan
 from catalog_balancer.balancer import DRAINING, Balancer
 from catalog_balancer.connection import AgentAccess, Background, keep_trying
 from catalog_balancer.pool import BalancerConfig, Endpoint
@@ -81,6 +78,7 @@ class Balancers:
         follow: for a custom registry, a function `(client, balancer)` that calls `balancer.update`
             with each new list. It is started again after errors. It runs in the asyncio loop that
             uses the balancers, or else under trio; an ordinary function gets a thread.
+        registry_type: the class of that registry, whose methods `follow` calls.
 
     Raises:
         ConfigError: `agent` is not `host:port`, or one of those variables is wrong.
@@ -97,8 +95,9 @@ class Balancers:
         config: BalancerConfig | None = None,
         services: Mapping[str, BalancerConfig] | None = None,
         follow: Callable[[Any, Balancer], object] | None = None,
+        registry_type: type[catalog.BaseRegistry] = catalog.Registry,
     ) -> None:
-        self._access = AgentAccess(agent, trust, token, secret)
+        self._access = AgentAccess(agent, trust, token, secret, registry_type)
         self._config = config or BalancerConfig()
         self._configs = {name.lower(): one for name, one in (services or {}).items()}
         self._user_follow = None if follow is None else UserFollow(follow)
@@ -266,9 +265,9 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
 
 async def _client_for(client: catalog.Catalog, datacenter: str) -> catalog.Catalog:
     """Return the client for a data centre whose name is in lower case; empty: this one."""
-    if not datacenter or datacenter == (await client.ask(Info())).datacenter.lower():
+    if not datacenter or datacenter == (await client.call(AgentStatus.info)).datacenter.lower():
         return client
-    for known in await client.ask(Datacenters()):
+    for known in await client.call(Wan.datacenters):
         if known.name.lower() == datacenter:
             return client.at(known.name)
     raise catalog.Unavailable(f"there is no data centre {datacenter!r}")
@@ -330,7 +329,7 @@ class _ServiceFollower:
             if self.answered.is_set() or self.instances[""] or self.knows_distant():
                 return
             with suppress(catalog.CatalogError):  # the subscription reports errors
-                here = f"{(await self.client.ask(Info())).name}/"
+                here = f"{(await self.client.call(AgentStatus.info)).name}/"
                 if not all(one.name.startswith(here) for one in self.balancer.endpoints):
                     return  # it knows more, from before a new token or a `fork`
                 own = await _own_instances(self.client, self.balancer.service)
@@ -356,8 +355,9 @@ class _ServiceFollower:
     async def read_datacenters(self, nursery: trio.Nursery) -> None:
         if self.balancer.datacenter or not self.balancer.config.other_datacenters:
             return
-        here = (await self.client.ask(Info())).datacenter
-        for name in (one.name for one in await self.client.ask(Datacenters()) if one.name != here):
+        here = (await self.client.call(AgentStatus.info)).datacenter
+        datacenters = await self.client.call(Wan.datacenters)
+        for name in (one.name for one in datacenters if one.name != here):
             if name not in self.instances:  # its servers may be down, so begin with what is known
                 known = (one for one in self.inherited if one.node.datacenter == name)
                 self.instances[name] = tuple(known)
@@ -368,8 +368,8 @@ class _ServiceFollower:
         nodes = {one.node.name for one in self.instances[""]}
         if self.is_remote or len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
             return
-        me = (await self.client.ask(Info())).name
-        reply = await self.client.ask(Coordinates(consistency=catalog.Consistency.STALE))
+        me = (await self.client.call(AgentStatus.info)).name
+        reply = await self.client.look(catalog.Coordinates.find)
         places = {one.node: one for one in reply.value}
         if me in places:
             distances = {name: places[me].distance(places[name]) for name in nodes & set(places)}
@@ -390,15 +390,15 @@ class _ServiceFollower:
 
 async def _own_instances(client: catalog.Catalog, name: str) -> list[catalog.Instance]:
     """Return the instances of a service that are registered with the agent itself."""
-    info, checks = await client.ask(Info()), await client.ask(LocalChecks())
+    info, checks = await client.call(AgentStatus.info), await client.call(catalog.Registrar.checks)
     node = catalog.Node(info.name, parse_address(info.address)[0])
 
-    def states(service_id: str | None) -> tuple[CheckState, ...]:
+    def states(service_id: str | None) -> tuple[catalog.CheckState, ...]:
         return tuple(one.state for one in checks if (one.service and one.service.id) == service_id)
 
     return [
         catalog.Instance(node, service, None, states(service.id), 0, 0, states(None))
-        for service in await client.ask(LocalServices())
+        for service in await client.call(catalog.Registrar.services)
         if service.name.lower() == name.lower()
     ]
 

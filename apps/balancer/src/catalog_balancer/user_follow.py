@@ -10,11 +10,10 @@ from typing import Any, Final
 import trio
 
 import catalog
-from catalog.facades import ended
 from catalog_balancer.balancer import Balancer
 from quorumkit.bridge.from_asyncio import AsyncioCallers
 from quorumkit.bridge.from_threads import ThreadCallers
-from quorumkit.bridge.portal import Portal, with_portal
+from quorumkit.bridge.portal import Ended, Portal, with_portal
 from quorumkit.bridge.user_functions import TaskCancelled, UserLoop, in_thread, is_async
 
 LOOP_END_SECONDS: Final = 1.0
@@ -53,8 +52,13 @@ class UserFollow:
         return self._loop.adapt(self._in_loop)
 
     def _in_loop(self, portal: Portal, client: catalog.Catalog, balancer: Balancer) -> Any:
-        return self._function(catalog.aio.Catalog(AsyncioCallers(portal, ended), client), balancer)
+        return self._function(catalog.aio.Catalog(AsyncioCallers(portal, _ended), client), balancer)
 
     def _in_thread(self, portal: Portal, client: catalog.Catalog, balancer: Balancer) -> Any:
-        facade = catalog.blocking.Catalog(ThreadCallers(portal, ended), client)
+        facade = catalog.blocking.Catalog(ThreadCallers(portal, _ended), client)
         return self._function(facade, balancer)
+
+
+def _ended(error: Ended) -> catalog.CatalogError:
+    """Return the error for the calls of a function that goes on after it was cancelled."""
+    return (catalog.Indeterminate if error.in_doubt else catalog.NoServers)(error.reason)

@@ -1,0 +1,293 @@
+"""The catalog for asyncio: the same methods, each awaited as in trio.
+
+    async with catalog.aio.connect("127.0.0.1:8300") as registry:
+        await registry.put("greeting", b"hello")
+        async with registry.registered(Service("web", port=8080)):
+            async with registry.lock("jobs/nightly") as held:
+                await work(held.token)
+
+One thread runs trio, for all connections of this process. A block that loses its lock is cancelled,
+and `SessionLost` raised at its end, as in trio. See `docs/raft/event-loops.md`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+
+import trio
+
+import quorum
+from catalog import agent, api, facades, standard
+from catalog.client import locks, subscriptions
+from catalog.client.keep import KeepCommand
+from catalog.node import replicated
+from catalog.port.offers import Method
+from catalog.registry.calls import Reply
+from catalog.registry.services.values import Change, View
+from catalog.servers.options import ReadOptions
+from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
+from quorumkit.bridge.from_asyncio import (
+    AsyncioCallers,
+    AsyncioWatch,
+    awaited,
+    context,
+    opener,
+    opener_with_functions,
+)
+from quorumkit.bridge.portal import Portal
+
+__all__ = [
+    "Agent",
+    "Catalog",
+    "Held",
+    "KeptRow",
+    "LiveSession",
+    "Subscription",
+    "connect",
+    "open_catalog",
+    "open_replica",
+]
+
+C = TypeVar("C")
+P = ParamSpec("P")
+T = TypeVar("T")
+V = TypeVar("V")
+
+
+class Held(facades.HeldFacade[AsyncioCallers]):
+    """A key that is held; see `catalog.Held`."""
+
+    write = awaited(locks.Held.write)
+
+
+class LiveSession(facades.SessionFacade[AsyncioCallers]):
+    """A session that is renewed; see `catalog.LiveSession`."""
+
+    lock = context(locks.LiveSession.lock, Held)
+    slot = context(locks.LiveSession.slot, Held)
+
+
+class KeptRow(facades.KeptRowFacade[AsyncioCallers, T]):
+    """A row that this program holds; see `catalog.KeptRow`."""
+
+    async def put(self, row: T) -> None:
+        """Replace the row, with the block's command. Raises the errors of `do`.
+
+        Raises:
+            RowLost: the row is `lost` at present, and was not changed.
+            ValueError: the new row has another key.
+
+        """
+        await self.callers.run(lambda: self.inner.put(row))
+
+    async def wait_lost(self) -> None:
+        """Wait until the row is lost for good. This suits a block that has nothing else to do."""
+        await self.callers.run(self.inner.wait_lost, writes=False)
+
+
+class Subscription(AsyncioWatch[V | C], facades.SubscriptionFacade[V, C], Generic[V, C]):
+    """An iterator over the updates of a subscription; see `catalog.Subscription`."""
+
+    def __init__(
+        self, callers: AsyncioCallers, inner: subscriptions.BaseSubscription[Any, V, C]
+    ) -> None:
+        super().__init__(callers, inner)
+        self._subscription = inner
+
+    @property
+    def view(self) -> Coroutine[Any, Any, V]:
+        """The last known state (`await web.view`), which is updated in the background."""
+        return self._callers.wait(immediate(lambda: self._subscription.view))
+
+    @property
+    def age(self) -> Coroutine[Any, Any, float]:
+        """Seconds since `view` was last known to be current; `inf` before the first answer."""
+        return self._callers.wait(immediate(lambda: self._subscription.age))
+
+    async def lookup(
+        self: Subscription[View, Change], *, healthy: bool = True, tag: str | None = None
+    ) -> View:
+        """Return the instances of `view` that are healthy, or have a tag; the result is cached."""
+        service = cast("subscriptions.Subscription", self._subscription)
+        return await self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
+
+
+class Catalog(Facade[AsyncioCallers, api.Catalog]):
+    """The methods of `catalog.Catalog`; made by `connect`.
+
+    They raise the same errors, and `NoServers` once the connection has ended.
+    """
+
+    def at(self, datacenter: str) -> Catalog:
+        """Return the registry of another data centre, with the same methods.
+
+        Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
+        raise `NoPath` if no server there is known or can be reached.
+        """
+        return Catalog(self.callers, self.inner.at(datacenter))
+
+    def with_token(self, secret: str) -> Catalog:
+        """Return the same registry for the holder of an access token.
+
+        See docs/registries/access-control.md.
+        """
+        return Catalog(self.callers, self.inner.with_token(secret))
+
+    # The generic methods are spelled out, because a wrapper would hide their types from editors.
+
+    async def do(
+        self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Apply a command of the registry, or of one of its parts, exactly once; return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later. The errors
+        are those of `quorum.Client.do`.
+        """
+        return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+
+    async def read(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Return the result of a method that changes nothing. It has all earlier writes."""
+        return await self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
+
+    async def look(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Like `read`, but stale: any server answers at once, also without a leader."""
+        return await self.callers.run(lambda: self.inner.look(query, *args, **kwargs), writes=False)
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncioWatch[T]:
+        """Iterate over the results of `read`: the present one, and each later one that differs.
+
+        Of several quick changes only the last may be seen. While no server answers, the iterator
+        waits, and its `connected` is false.
+        """
+        return AsyncioWatch(self.callers, self.inner.watch(query, *args, **kwargs))
+
+    async def query(
+        self,
+        options: ReadOptions,
+        query: Callable[Concatenate[Any, P], Reply[T]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Reply[T]:
+        """Read with Consul's options: stale, cached, or waiting until the index has risen."""
+        return await self.callers.run(
+            lambda: self.inner.query(options, query, *args, **kwargs), writes=False
+        )
+
+    async def call(self, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a method that the agent itself offers, such as those in `catalog.operator`."""
+        return await self.callers.run(lambda: self.inner.call(method, *args, **kwargs))
+
+    def keep(
+        self, command: KeepCommand[T], row: T, *, exclusive: bool = False
+    ) -> AbstractAsyncContextManager[KeptRow[T]]:
+        """Write a row of a `KeptTable`, renew it while the block runs, and remove it at the end.
+
+        async with catalog.keep(Gpus.offer, Worker("w1", "h100")) as kept:
+            await serve()
+
+        The command gets the row and a `Holder`, and passes both to `KeptTable.hold`. The block
+        begins when it has done so; until then it waits, and logs why. It outlasts any outage, and
+        writes the row again if that is gone; `kept.lost` says whether it may be. Blocks with the
+        same key share the row, as the workers of a web server do: each writes it at its start, and
+        the last one removes it.
+
+        With `exclusive`, the block waits until no other has the key, and ends if the row is lost.
+
+        Raises:
+            Refused: the command has refused the row.
+            RowLost: an exclusive block was cancelled, because its row may be gone.
+
+        """
+        return _keep(self, command, row, exclusive=exclusive)
+
+    backup = awaited(api.Catalog.backup, writes=False)
+    members = awaited(api.Catalog.members, writes=False)
+    info = awaited(api.Catalog.info, writes=False)
+    register = awaited(api.Catalog.register)
+    deregister = awaited(api.Catalog.deregister)
+    drain = awaited(api.Catalog.drain)
+    maintain = awaited(api.Catalog.maintain)
+    register_check = awaited(api.Catalog.register_check)
+    deregister_check = awaited(api.Catalog.deregister_check)
+    heartbeat = awaited(api.Catalog.heartbeat)
+    lookup = awaited(api.Catalog.lookup, writes=False)
+    wait_change = awaited(api.Catalog.wait_change, writes=False)
+    services = awaited(api.Catalog.services, writes=False)
+    nodes = awaited(api.Catalog.nodes, writes=False)
+    get = awaited(api.Catalog.get, writes=False)
+    keys = awaited(api.Catalog.keys, writes=False)
+    items = awaited(api.Catalog.items, writes=False)
+    put = awaited(api.Catalog.put)
+    delete = awaited(api.Catalog.delete)
+    transact = awaited(api.Catalog.transact)
+    create_session = awaited(api.Catalog.create_session)
+    renew_session = awaited(api.Catalog.renew_session)
+    destroy_session = awaited(api.Catalog.destroy_session)
+    sessions = awaited(api.Catalog.sessions, writes=False)
+    acquire = awaited(api.Catalog.acquire)
+    release = awaited(api.Catalog.release)
+    leader = awaited(api.Catalog.leader, writes=False)
+
+    registered = context(api.Catalog.registered, no_facade)
+    session = context(api.Catalog.session, LiveSession)
+    lock = context(api.Catalog.lock, Held)
+    semaphore = context(api.Catalog.semaphore, Held)
+    elected = context(api.Catalog.elected, Held)
+    subscribe = context(api.Catalog.subscribe, Subscription)
+    subscribe_keys = context(api.Catalog.subscribe_keys, Subscription)
+
+
+class Event(Facade[AsyncioCallers, trio.Event]):
+    """An event of an agent, such as `Agent.left`."""
+
+    def is_set(self) -> bool:
+        """Return whether it has happened."""
+        return self.inner.is_set()
+
+    wait = awaited(trio.Event.wait, writes=False)
+
+
+class Agent(facades.AgentFacade, Catalog, Facade[AsyncioCallers, agent.Agent]):
+    """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
+
+    @property
+    def left(self) -> Event:
+        """Set once the agent has left its cluster; the program should then close it."""
+        return Event(self.callers, self.inner.left)
+
+    @property
+    def server(self) -> quorum.aio.Server | None:
+        """The Raft server of this agent, once it runs."""
+        server = self.inner.server
+        return None if server is None else quorum.aio.Server(self.callers, server)
+
+    raft = server
+    is_ready = awaited(agent.Agent.is_ready, writes=False)
+    wait_leader = awaited(agent.Agent.wait_leader, writes=False)
+    hand_over = awaited(agent.Agent.hand_over)
+    leave = awaited(agent.Agent.leave)
+    renew_certificates = awaited(as_async(agent.Agent.renew_certificates))
+    statistics = awaited(as_async(agent.Agent.statistics), writes=False)
+
+
+def _leader(portal: Portal, inner: agent.Agent) -> Agent:
+    return Agent(AsyncioCallers(portal, facades.ended), inner)
+
+
+_keep: Callable[..., AbstractAsyncContextManager[KeptRow[Any]]] = context(api.Catalog.keep, KeptRow)
+
+connect = opener(api.connect, Catalog, facades.ended)
+open_catalog = opener_with_functions(
+    standard.open_catalog, Agent, facades.ended, partial(facades.adapt_argument, _leader)
+)
+open_replica = opener(replicated.open_replica, quorum.aio.Replica, facades.stopped)
