@@ -1,4 +1,4 @@
-"""Restoring and reading a backup, from Python. Operators use the command `quorum backup restore`."""
+"""Restoring and reading a backup, from Python. Operators use `quorum backup restore`."""
 
 from __future__ import annotations
 

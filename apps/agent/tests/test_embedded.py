@@ -9,26 +9,31 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, CatalogError, PermissionDenied, ProtocolError, Service
-from catalog.cluster.operator import Peers
-from catalog.members import JoinGossip
-from catalog_agent.features.events import Events, FireEvent
-from catalog_agent.features.history.requests import History, Overview
-from catalog_agent.features.queries import ExecuteQuery, PreparedQuery, QueryService, SetQuery
+from catalog import (
+    AccessConfig,
+    PermissionDenied,
+    ProtocolError,
+    Registry,
+    Service,
+)
+from catalog.operator import Membership, Operator
+from catalog_agent.features.events import UserEvents
+from catalog_agent.features.history import History, Overviews
+from catalog_agent.features.queries import PreparedQuery, Queries, QueryExecution, QueryService
 from tests.catalog.conftest import PATIENCE, Agents
 
 pytestmark = pytest.mark.long
 
 DENY = AccessConfig(enabled=True, default_policy="deny", initial_management="root", agent="root")
 KEY = base64.b64encode(bytes(32)).decode()
-LACKS = "lacks the feature 'history', the feature 'queries'"
-QUERY = SetQuery(PreparedQuery("q", QueryService("web"), "any-web"))
+LACKS = "s2 lacks the command"
+QUERY = PreparedQuery("q", QueryService("web"), "any-web")
 
 
 @pytest.fixture
 async def embedded(agents: Agents) -> Agents:
     """A factory for agents of `catalog.open_catalog`; `agents` has those of the program."""
-    return evolve(agents, features=())
+    return evolve(agents, registry_type=Registry, opener=None)
 
 
 @pytest.mark.parametrize("acl", [AccessConfig(), DENY], ids=["open", "tokens"])
@@ -38,27 +43,27 @@ async def test_an_embedded_client_agent_works_and_logs_no_problem(
     """The servers show it to the agent's features, and their events do not disturb it."""
     server = (await agents.start_three(acl=acl, encrypt=KEY))["s1"]
     root = server.with_token("root")
-    await root.do(QUERY)
-    await root.ask(FireEvent("early"))
+    await root.do(Queries.set, QUERY)
+    await root.call(UserEvents.fire, "early")
     caplog.clear()
 
     agent = await embedded.start("app", join=[server.address], acl=acl, encrypt=KEY)
     app = agent.with_token("root")
     await app.register(Service("web", port=80))
-    await root.ask(FireEvent("deploy", service="web"))
-    await root.ask(FireEvent("all"))
+    await root.call(UserEvents.fire, "deploy", service="web")
+    await root.call(UserEvents.fire, "all")
     async with app.lock("job"), app.subscribe("web") as web:
         await app.put("color", b"green")
         await anext(web)
 
     async def is_found() -> bool:
-        return bool((await root.read(ExecuteQuery("any-web"))).instances)
+        return bool((await root.call(QueryExecution.execute, "any-web")).value.instances)
 
     await eventually(is_found)
     assert b"green" == (await root.get("color")).value
-    assert "all" in [one.name for one in (await root.ask(Events())).events]
-    assert "'app'" in repr(await root.ask(History()))
-    assert "'app'" in repr(await root.ask(Overview()))
+    assert "all" in [one.name for one in (await root.call(UserEvents.list)).events]
+    assert "'app'" in repr(await root.read(History.events))
+    assert "'app'" in repr(await root.call(Overviews.overview))
     assert [] == [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING]
     if acl.enabled:
         with pytest.raises(PermissionDenied):
@@ -69,10 +74,10 @@ async def test_no_server_answers_in_place_of_an_embedded_agent(agents, embedded)
     """The server's events are other ones than those that are addressed to this agent."""
     server = await agents.start_server("s1", bootstrap_expect=1)
     agent = await embedded.start("app", join=[server.address])
-    await server.ask(FireEvent("reboot", node="s1"))
+    await server.call(UserEvents.fire, "reboot", node="s1")
 
-    with pytest.raises(ProtocolError, match="open the agent with the feature"):
-        await agent.ask(Events())
+    with pytest.raises(ProtocolError, match="does not offer UserEvents"):
+        await agent.call(UserEvents.list)
 
 
 @pytest.mark.parametrize("caller", ["embedded", "cluster"])
@@ -83,33 +88,30 @@ async def test_an_embedded_server_is_not_admitted(agents, embedded, eventually, 
     settings = {"join": [server.address]} if caller == "embedded" else {"bootstrap_expect": 3}
     late = await embedded.start_server("s2", **settings)
     if caller == "cluster":
-        await server.ask(JoinGossip((late.address,)))
+        await server.call(Membership.join_gossip, (late.address,))
 
     async def is_refused() -> bool:
-        return f"s2 {LACKS}" in caplog.text and LACKS in str(await late.info())
+        return LACKS in caplog.text and LACKS in str(await late.info())
 
     await eventually(is_refused)
     assert "or as a client agent" in str(await late.info())
-    assert ["s1"] == [one.name for one in (await server.ask(Peers())).peers]
+    assert ["s1"] == [one.name for one in (await server.call(Operator.peers)).peers if one.voter]
     await server.put("color", b"green")
 
 
-async def test_an_embedded_server_is_no_founder(agents, embedded, eventually):
-    """All sides say why they wait, and the cluster forms when a third server has all features."""
+async def test_an_embedded_founder_lets_the_agents_features_wait(agents, embedded):
+    """The cluster forms with what all its servers have, as in a rolling upgrade."""
     first = await agents.start_server("s1", bootstrap_expect=3)
     settings = {"bootstrap_expect": 3, "join": [first.address]}
     await agents.start_server("s2", **settings)
     other = await embedded.start_server("app", **settings)
 
-    async def both_say_why() -> bool:
-        states = [str(await one.info()) for one in (first, other)]
-        return all(f"app {LACKS}" in one and "the same features" in one for one in states)
-
-    await eventually(both_say_why)
-    await agents.start_server("s3", **settings)
     with trio.fail_after(PATIENCE):
+        await first.wait_leader()
         await first.put("color", b"green")
-    assert ["s1", "s2", "s3"] == sorted(one.name for one in (await first.ask(Peers())).peers)
+    with pytest.raises((TypeError, ValueError), match=r"has no command|release"):
+        await first.do(Queries.set, QUERY)
+    assert b"green" == (await other.get("color")).value
 
 
 async def test_the_agents_features_wait_in_a_cluster_of_embedded_servers(
@@ -122,7 +124,7 @@ async def test_the_agents_features_wait_in_a_cluster_of_embedded_servers(
     with trio.fail_after(PATIENCE):
         await late.wait_leader()
 
-    with pytest.raises((CatalogError, ValueError), match="feature"):
-        await late.do(QUERY)
+    with pytest.raises((TypeError, ValueError), match=r"has no command|new in this release"):
+        await late.do(Queries.set, QUERY)
     await late.put("color", b"red")
     assert b"red" == (await server.get("color")).value

@@ -3,90 +3,117 @@
 from __future__ import annotations
 
 import gzip
-import json
+import io
+import tarfile
+from functools import cache
 from hashlib import sha256
+from random import Random
 
 import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from catalog import Service
-from catalog.cluster.backup_file import MARK, Saved, save
-from catalog.errors import ProtocolError
-from catalog_agent.snapshots import restore, unpack
-
-IMAGE = b"the image"
-HEAD = {
-    "cluster": "c",
-    "index": 7,
-    "sha256": sha256(IMAGE).hexdigest(),
-    "size": len(IMAGE),
-    "time": "2026-12-28T12:00:00+00:00",
-    "version": "1",
-}
+from apps.agent.tests.backups import backup_of
+from apps.agent.tests.features.test_restore import Leasing
+from catalog import AgentConfig, ProtocolError, Service, connect
+from catalog.registry.keys.part import Keys
+from catalog_agent.registry import AgentRegistry, open_agent
+from catalog_agent.snapshots import archived, describe, restore, save, unpack
+from tests.catalog.stores import Store
 
 
-def pack(**changes):
-    """Return a file with a modified header."""
-    return MARK + json.dumps({**HEAD, **changes}).encode() + b"\n" + IMAGE
+@cache
+def pack() -> bytes:
+    """Return the backup of a user's registry with one key."""
+    store = Store(Leasing())
+    store.do(Leasing.grant, "a")
+    store.do(Keys.put, "key", b"")
+    return backup_of(store)
 
 
-def test_a_file_has_a_header_and_an_image():
-    """The header is for people, and the image for the servers."""
-    assert Saved("c", 7, "1", IMAGE, "2026-12-28T12:00:00+00:00") == unpack(pack())
+def test_a_file_is_described_without_its_class():
+    """This is what `catalog snapshot inspect` shows."""
+    found = describe(pack())
+
+    assert (2, 1, 0) == (found["index"], found["keys"], found["nodes"])
 
 
 def test_a_compressed_file_is_read_as_well():
     """The HTTP interface returns compressed files, the command writes plain ones."""
-    assert unpack(pack()) == unpack(gzip.compress(pack()))
+    assert pack() == unpack(gzip.compress(pack())) == unpack(archived(2, pack()))
     for damaged in (gzip.compress(pack())[:-9], b"\x1f\x8bnonsense"):
         with pytest.raises(ProtocolError, match=r"incomplete|decompressed"):
             unpack(damaged)
 
 
+def test_an_archive_has_the_checksums_that_consul_verifies():
+    """They are those of the other two files."""
+    with tarfile.open(fileobj=io.BytesIO(archived(2, pack()))) as archive:
+        files = {one.name: archive.extractfile(one).read() for one in archive}  # type: ignore[union-attr]
+
+    sums = files.pop("SHA256SUMS").decode().splitlines()
+    assert [f"{sha256(data).hexdigest()}  {name}" for name, data in files.items()] == sums
+
+
 @pytest.mark.parametrize(
-    ("data", "says"),
+    ("spoil", "says"),
     [
-        (b"", "begins with"),
-        (b"GIF89a", "begins with"),
-        (MARK, "head"),
-        (MARK + b"{}\n", "head"),
-        (pack(index="x"), "head"),
-        (pack()[:-1], "should have 9 bytes, but has 8"),
-        (pack() + b"x", "but has 10"),
-        (pack(sha256="00"), "damaged"),
+        (lambda _: b"", "cut short"),
+        (lambda _: b"GIF89a" * 9, "not a snapshot"),
+        (lambda data: data[:-1], "bytes, not"),
+        (lambda data: data + b"x", "it has"),
+        (lambda data: data[:-1] + b"?", "checksum"),
     ],
 )
-def test_an_invalid_snapshot_is_refused(data, says):
+def test_an_invalid_snapshot_is_refused(spoil, says):
     """The error comes before anything is sent."""
     with pytest.raises(ProtocolError, match=says):
-        unpack(data)
+        unpack(spoil(pack()))
 
 
-@given(st.integers(0, len(pack()) - 1), st.integers(1, 255))
+@given(st.integers(0, 999), st.integers(1, 255))
 def test_no_flipped_byte_changes_the_image(at, flip):
-    """The file is refused, unless the byte was in the informational header."""
+    """The file is refused."""
     data = bytearray(pack())
     data[at] ^= flip
-    try:
-        assert IMAGE == unpack(bytes(data)).image
-    except ProtocolError:
-        return
+    with pytest.raises(ProtocolError):
+        unpack(bytes(data))
+
+
+async def test_a_registry_of_ones_own_is_saved_to_a_file_and_restored():
+    """The client does not have its class. A damaged file changes nothing."""
+    config = AgentConfig.dev(bind="127.0.0.1:0")
+    async with (
+        open_agent(config, Leasing()) as agent,
+        connect(agent.address, AgentRegistry) as client,
+    ):
+        lease = await agent.do(Leasing.grant, "a")
+        index, data = await save(client)
+        await agent.do(Leasing.grant, "b")
+
+        def names() -> list[str]:
+            return agent.node.server.replica.peek(lambda it: [*it.leases])  # type: ignore[union-attr]
+
+        with pytest.raises(ProtocolError, match="not an intact backup"):
+            await restore(client, data[:-1])
+        assert ["a", "b"] == names()
+        assert await restore(client, data) > max(index, lease.modify_index)
+        assert ["a"] == names()
 
 
 PATIENCE = 40.0
 
 
 async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(agents, eventually):
-    """A client agent saves it in chunks. It is restored in a cluster with a shorter log."""
+    """A client agent sends it in chunks. It is restored in a cluster with a shorter log."""
     first = await agents.start("a", server=True, bootstrap_expect=1)
-    big = bytes(300_000)
+    big = Random(1).randbytes(300_000)
     for number in range(5):
-        await first.put(f"key/{number}", big + bytes(number))  # equal ones would be saved once
+        await first.put(f"key/{number}", big + bytes(number))
     for _ in range(30):
         index = await first.put("counter", b"")
-    data = b"".join([piece async for piece in save(first.ask)])
+    _, data = await save(first)
     assert len(data) > 5 * len(big)
 
     servers = await agents.start_three(cluster="other")

@@ -107,7 +107,8 @@ class ClientPort:
         stream: Stream = raw
         names = None
         with self.handshakes.limited(peer_host(raw), HANDSHAKE_TIMEOUT):
-            await raw.receive_some(len(PREFIX))
+            if not await raw.receive_some(len(PREFIX)):
+                return  # the client has given up, for example because another server was faster
             if tls is None:
                 await read_magic(raw, len(MAGIC))
                 await _refuse_tls(raw)

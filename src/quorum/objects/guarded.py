@@ -48,6 +48,8 @@ class Call:
     """The client's host, for logs. Empty for a `Replica`, and while a command is applied."""
     term: int = 0
     """The Raft term of a command's log entry, while it is applied."""
+    last_index: int = 0
+    """In a query: the `Moment.index` of the last command. A watch does not notice its changes."""
 
 
 class Guarded(ABC):

@@ -299,8 +299,14 @@ class Replicated(StateMachine, Generic[S]):
 
     @cached_property
     def paths(self) -> list[Path]:
-        """The paths of the object itself and of all its parts that have or contain commands."""
+        """The paths of the object itself and of all its parts that have or contain commands.
+
+        A field whose class has no data is a part too, because it can only be there for its queries.
+        """
         paths = [found.path for found in self._commands.values()]
+        for name in field_names(type(self._initial)) or ():
+            if field_names(type(getattr(self._initial, name, None))) == ():
+                paths.append((name,))
         return sorted({(), *(path[: end + 1] for path in paths for end in range(len(path)))})
 
     @property
@@ -448,7 +454,7 @@ class Replicated(StateMachine, Generic[S]):
         self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment, host: str = ""
     ) -> Call:
         method = getattr(type(part_of(self.state, found.path)), found.attribute)
-        return Call(caller, found.path, method, arguments, self.state, True, at, host, self._term)  # noqa: FBT003
+        return Call(caller, found.path, method, arguments, self.state, True, at, host, self._term)
 
     def _announce(self, topics: set[Topic]) -> None:
         for listener in self.listeners:
@@ -458,6 +464,8 @@ class Replicated(StateMachine, Generic[S]):
         return CommandCode(
             identity_of_object(self._initial),
             self._calls_own_code,
+            # The parts of a `Guarded` object reach it by `current_call`, and may call its methods.
+            has_triggers=isinstance(self._initial, Guarded),
             schemas=self.other_releases.pack_own(),
             on_member_schemas=self.other_releases.update,
         )

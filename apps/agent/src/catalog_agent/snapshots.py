@@ -1,4 +1,4 @@
-"""Snapshots: backup files of `quorum`, perhaps in an archive of the form that Consul's tools expect.
+"""Snapshots: backup files of `quorum`, perhaps in an archive as Consul's tools expect it.
 
 The HTTP interface returns the archive, and both that interface and the command restore either form.
 """
@@ -43,7 +43,7 @@ async def save(catalog: BaseCatalog) -> tuple[int, bytes]:
 
 
 def archived(index: int, data: bytes) -> bytes:
-    """Return a backup as a gzipped tar archive, which `consul snapshot save` checks. This blocks."""
+    """Return a backup in a tar.gz archive, which `consul snapshot save` checks. This blocks."""
     about = {"Version": 1, "ID": f"catalog-{index}", "Index": index, "Size": len(data)}
     files = {"meta.json": json.dumps(about).encode(), STATE_FILE: data}
     sums = "".join(f"{sha256(content).hexdigest()}  {name}\n" for name, content in files.items())

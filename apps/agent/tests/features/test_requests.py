@@ -1,74 +1,48 @@
-"""The requests of the agent's features, and their answers, on the wire."""
+"""The methods that the agent adds, as a program in another process calls them."""
 
 from __future__ import annotations
 
 import pytest
+import trio
 
-from catalog.registry.services.checks import Status
-from catalog.registry.sessions.values import SessionRecord
-from catalog.node.feature import requests_of
-from catalog.rpc.codec import dumps, loads
-from catalog.rpc.request import Answerer
-from catalog.store.query import Reply
-from catalog_agent.features.events.requests import Event, EventList, Events, FireEvent
-from catalog_agent.features.history.requests import (
-    History,
-    InstancesAt,
-    LockHolder,
-    LockHolders,
-    Overview,
-    OverviewReport,
-    ReportAgent,
-)
-from catalog_agent.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
-from catalog_agent.features.queries.requests import (
-    ExecuteQuery,
-    ExplainQuery,
-    GetQuery,
-    Queries,
-    RunQuery,
-)
-from catalog_agent.features.queries.values import PreparedQuery, QueryResult, QueryService
-from catalog_agent.registry import FEATURES
-
-REQUESTS = tuple(requests_of((), FEATURES))
-QUERY = PreparedQuery("q", QueryService("web"), "w")
-EVENT = Event("id", "deploy", b"v2", "", "web", "", 3)
-EXAMPLES = [
-    (Queries(), Reply((QUERY,), 3)),
-    (GetQuery("q"), Reply(QUERY, 3)),
-    (ExecuteQuery("w", near="n"), Reply(QueryResult(QUERY, (), "n", "dc2", 1), 3)),
-    (ExplainQuery("w"), Reply(QUERY, 3)),
-    (RunQuery(QueryService("w"), datacenter="dc2"), Reply((), 3)),
-    (FireEvent("deploy", b"v2", service="web"), EVENT),
-    (Events("deploy", 3, 5.0), EventList((EVENT,), 4)),
-    (History(kind=HistoryKind.NODE), Reply((HistoryEvent(1, 1, 5, HistoryKind.NODE, "x"),), 1)),
-    (InstancesAt(5), Reply((PastInstance("web", "w", "n", "h", 80, Status.PASSING),), 1)),
-    (Overview("v"), OverviewReport("w", "dc1", 5, None, 1, (), (), (), (), None, operator=True)),
-    (LockHolders(), (LockHolder("k", SessionRecord("s", "n"), 5, None),)),
-    (ReportAgent("n", 5, (Problem("disk", Status.WARNING, "full"),)), True),
-]
+from catalog import Service
+from catalog.testing import open_cluster
+from catalog_agent.features.events import UserEvents
+from catalog_agent.features.history import History, HistoryKind, Overviews
+from catalog_agent.features.queries import PreparedQuery, Queries, QueryExecution, QueryService
+from catalog_agent.registry import AgentRegistry, equip
 
 
-@pytest.mark.parametrize(("request_", "answer"), EXAMPLES)
-def test_requests_and_answers_round_trip(request_, answer):
-    """Each is decoded by its own type."""
-    assert request_ == loads(dumps(request_), type(request_))
-    assert answer == loads(dumps(answer, request_.RESULT), request_.RESULT)
+async def test_requests_and_answers_round_trip(autojump_clock):
+    """The client is connected to an agent that is no server."""
+    query = PreparedQuery("q", QueryService("web"), "w", token="secret")
+    async with (
+        open_cluster(AgentRegistry, application=equip, servers=1) as cluster,
+        cluster.connect("c1") as client,
+    ):
+        await client.register(Service("web"))
+        await client.do(Queries.set, query)
+        fired = await client.call(UserEvents.fire, "deploy", b"v2")
+        await trio.sleep(1)
 
-
-def test_every_request_has_a_name_and_an_example():
-    """This ensures that the tests here cover every request."""
-    assert set(REQUESTS) == {type(request) for request, _ in EXAMPLES}
+        assert [fired.id] == [one.id for one in (await client.call(UserEvents.list)).events]
+        assert (query,) == (await client.read(Queries.all)).value
+        result = (await client.call(QueryExecution.execute, "w")).value
+        assert (1, "<hidden>") == (len(result.instances), result.query.token)
+        assert result.instances == (await client.read(Queries.run, query.service)).value
+        assert (await client.read(History.events, HistoryKind.NODE)).value
+        assert (await client.read(History.instances_at, 2**50, "web")).value
+        with pytest.raises(ValueError, match="choose a later time"):
+            await client.read(History.instances_at, 0)
+        async with client.lock("job"):
+            assert ["job"] == [one.key for one in await client.read(History.locks)]
+        assert "s1" == (await client.call(Overviews.overview)).leader
 
 
 def test_only_the_firing_of_an_event_may_not_be_repeated():
-    """The other requests change nothing, or the same thing again."""
-    assert {FireEvent} == {one for one in REQUESTS if not one.REPEATABLE}
+    """The other methods change nothing. Any server of a data centre can answer all of them."""
+    methods = UserEvents.fire, UserEvents.list, QueryExecution.execute, Overviews.overview
+    offers = [vars(one)["offer"] for one in methods]
 
-
-def test_any_server_of_a_data_centre_can_answer_for_events():
-    """They concern all its agents."""
-    assert {FireEvent, Events} == {
-        one for one in REQUESTS if one.ANSWERER is Answerer.AGENT and one.ANY_DATACENTER
-    }
+    assert [False, True, True, True] == [one.repeatable for one in offers]
+    assert all(one.any_datacenter for one in offers)

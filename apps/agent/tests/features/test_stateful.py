@@ -9,20 +9,19 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
-from catalog.features.services.queries import Services
-from catalog.store.command import Command
-from catalog_agent.features.queries.requests import GetQuery
-from catalog_agent.features.queries.table import DeleteQuery, SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService
-from catalog_agent.registry import FEATURES
-from tests.catalog.features import test_stateful as library
-from tests.catalog.features.test_stateful import NAMES, SESSIONS, operations, runs_of
+from catalog.registry.services.part import Services
+from catalog_agent.features.history import History
+from catalog_agent.features.history.part import Leader
+from catalog_agent.features.queries import PreparedQuery, Queries, QueryService
+from catalog_agent.registry import AgentRegistry
+from tests.catalog.registry import test_stateful as library
+from tests.catalog.registry.test_stateful import NAMES, SESSIONS, Do, calls, operations, pauses
 
 pytestmark = pytest.mark.long
 
-query_operations: st.SearchStrategy[Command[Any]] = st.one_of(
-    st.builds(
-        SetQuery,
+query_operations: st.SearchStrategy[Any] = st.one_of(
+    calls(
+        Queries.set,
         st.builds(
             PreparedQuery,
             st.just("q"),
@@ -30,7 +29,8 @@ query_operations: st.SearchStrategy[Command[Any]] = st.one_of(
             session=st.sampled_from(("", *SESSIONS)),
         ),
     ),
-    st.just(DeleteQuery("q")),
+    st.just(Do(Queries.delete, ("q",))),
+    st.just(Do(History.record_leader, (Leader("s1", ("s1",), ()), 0))),
 )
 
 
@@ -39,20 +39,22 @@ class Model(library.Model):
 
     query: PreparedQuery | None = None
 
-    def kv(self, step: Any, index: int, stamp: int) -> bool:
+    def kv(self, step: Any, index: int, stamp: float) -> bool:
         """Apply a step on keys, sessions or queries."""
         match step:
-            case SetQuery(query):
+            case Do(Queries.set, (query,)):
                 if query.session and query.session not in self.sessions:
                     return False
                 self.query = query
-            case DeleteQuery():
+            case Do(Queries.delete):
                 self.query = None
+            case Do(History.record_leader):
+                pass  # from now on, each change is an event in the replicas as well
             case _:
                 return super().kv(step, index, stamp)
         return True
 
-    def end(self, session_id: str, index: int, stamp: int) -> None:
+    def end(self, session_id: str, index: int, stamp: float) -> None:
         """End a session, and its query."""
         super().end(session_id, index, stamp)
         if self.query is not None and self.query.session == session_id:
@@ -62,16 +64,16 @@ class Model(library.Model):
 class AgentMachine(library.RegistryMachine):
     """Replicas with the agent's features."""
 
-    FEATURES = (*library.RegistryMachine.FEATURES, *FEATURES)
+    REGISTRY = AgentRegistry
     MODEL = Model
-    READS = (*library.READS, GetQuery("q"))
-    COARSE = (Services, GetQuery)
+    READS = (*library.READS, (Queries.get, ("q",), {}))
+    COARSE = (Services.names, Queries.get)
 
     @rule(
-        entries=runs_of(st.booleans().flatmap(lambda own: query_operations if own else operations))
+        entries=st.lists(st.tuples(query_operations | operations, pauses), min_size=1, max_size=8)
     )
-    def apply_with_queries(self, entries: list[tuple[bytes, int]]) -> None:
-        """Apply a run in which half of the operations concern the query."""
+    def apply_with_queries(self, entries: list[tuple[Any, float]]) -> None:
+        """Apply a run in which some of the operations concern the query."""
         self.apply(entries)
 
     @invariant()
@@ -79,7 +81,7 @@ class AgentMachine(library.RegistryMachine):
         """Each replica has the query of the model."""
         assert isinstance(self.model, Model)
         for replica in self.replicas:
-            query = replica.find(GetQuery("q"))[0]
+            query = replica.read(Queries.get, "q").value
             assert (self.model.query and self.model.query.service) == (query and query.service)
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from uuid import uuid4
+from random import Random
 
 import pytest
 
 import rumor
+from catalog.callers import UNRESTRICTED
 from catalog.errors import Unavailable
-from catalog_agent.features.events.requests import FireEvent
 from catalog_agent.features.events.user_events import UserEvents
 from rumor.trio.memory import MemoryNetwork
 
@@ -19,4 +19,4 @@ async def test_an_agent_that_has_left_fires_no_event() -> None:
         await gossip.leave()
 
         with pytest.raises(Unavailable, match="Nothing was written"):
-            await UserEvents(gossip, dict, uuid4).fire(FireEvent("deploy"))
+            await UserEvents(gossip, dict, Random()).fire(UNRESTRICTED, "deploy")

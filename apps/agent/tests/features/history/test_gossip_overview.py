@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import Service, TtlCheck
-from catalog_agent.features.history.requests import Overview
+from catalog_agent.features.history import Overviews
 
 
 @pytest.mark.parametrize("serverless", [False, True])
@@ -17,12 +17,12 @@ async def test_a_gossip_instance_wakes_the_overview_and_counts_once(agents, nurs
     second = await agents.start("b", join=[first.address], serverless=serverless)
     if not serverless:
         await second.register(Service("web"))
-    report = await second.ask(Overview())
+    report = await second.call(Overviews.overview)
 
     nursery.start_soon(first.register, Service("web", checks=[TtlCheck(9)], replication="gossip"))
     with trio.fail_after(60):
         while not any(one.service for one in report.problems):
-            report = await second.ask(Overview(report.version, 600))
+            report = await second.call(Overviews.overview, report.version, 600)
 
     web = report.services[0]
     assert ("web", 0 if serverless else 1, 1) == (web.name, web.passing, web.critical)

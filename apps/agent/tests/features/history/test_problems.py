@@ -15,12 +15,14 @@ from quorumkit.certificates import CertificateExpiry
 def reporter(lost, directory=None):
     sent = []
 
-    async def ask(request: Any) -> Any:
-        sent.append([one.text for one in request.problems])
+    async def do(_command, _node, _started_ms, problems):
+        sent.append([one.text for one in problems])
         return True
 
     gossip: Any = SimpleNamespace(name="a", lost_probes=lambda: lost)
-    return ProblemReports(gossip, ask, directory, 1.0, CertificateExpiry("a", lambda: 1.0)), sent
+    servers: Any = SimpleNamespace(do=do)
+    certificates = CertificateExpiry("a", lambda: 1.0)
+    return ProblemReports(gossip, lambda: servers, directory, 1.0, certificates), sent
 
 
 async def test_a_lossy_link_is_reported_when_it_begins_and_ends(autojump_clock, nursery):

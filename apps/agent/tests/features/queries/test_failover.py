@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 from attrs import define, field
 
-from catalog.members import Member, MemberHealth, Role
+from catalog import Consistency, ReadOptions
+from catalog.callers import UNRESTRICTED
 from catalog.errors import NoPath
+from catalog.members import Member, MemberHealth, Role
+from catalog.registry.calls import Reply
 from catalog.registry.services.values import Instance, Node, Service
-from catalog.rpc.request import Consistency, Request
-from catalog.store.query import Reply
-from catalog.wan.requests import Datacenter, Datacenters, WanServer
-from catalog_agent.features.queries.failover import TRY_SECONDS_MAX, candidates, execute
-from catalog_agent.features.queries.requests import ExecuteQuery, RunQuery
-from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
+from catalog.wan.view import Datacenter, WanServer
+from catalog_agent.features.queries import (
+    Failover,
+    PreparedQuery,
+    QueryExecution,
+    QueryResult,
+    QueryService,
+)
+from catalog_agent.features.queries.failover import TRY_SECONDS_MAX, candidates
 
 
 def datacenter(name: str, health: MemberHealth = MemberHealth.ALIVE) -> Datacenter:
@@ -53,39 +60,47 @@ class World:
 
     failover: Failover
     answers: dict[str, Any]
-    asked: list[RunQuery] = field(factory=list)
+    asked: list[Any] = field(factory=list)
     near: str = ""
     lost: bool = False
     """True if no server can list the data centres."""
 
-    async def here(self, request: Request[Any]) -> Any:
+    is_known: bool = True
+    """False if the local servers have no such query."""
+
+    async def here(self, *_args: Any, **_kwargs: Any) -> Any:
         query = PreparedQuery("q", QueryService("web", self.failover, near="n1"), "web")
-        found = self.answers["home"]
-        return Reply(QueryResult(query, found, self.near), 7)
+        found = QueryResult(query, self.answers["home"], self.near)
+        return Reply(found if self.is_known else None, 7)
 
-    async def anywhere(self, request: Request[Any]) -> Any:
-        if isinstance(request, Datacenters):
-            if self.lost:
-                raise NoPath("nobody knows")
-            return KNOWN
-        assert isinstance(request, RunQuery)
-        self.asked.append(request)
-        answer = self.answers[request.datacenter]
-        if isinstance(answer, Exception):
-            raise answer
-        if isinstance(answer, float):
-            await trio.sleep(answer)
-            answer = ()
-        return Reply(answer, 99, 0.5)
+    async def datacenters(self, _caller: object) -> Any:
+        if self.lost:
+            raise NoPath("nobody knows")
+        return KNOWN
 
-    async def execute(self, request: ExecuteQuery | None = None) -> Reply[Any]:
-        return await execute(
-            request or ExecuteQuery("web"),
-            here=self.here,
-            anywhere=self.anywhere,
-            datacenter="home",
+    def at(self, name: str) -> Any:
+        async def query(options: ReadOptions, _query: object, service: QueryService) -> Any:
+            self.asked.append((service.service, options))
+            answer = self.answers[name]
+            if isinstance(answer, Exception):
+                raise answer
+            if isinstance(answer, float):
+                await trio.sleep(answer)
+                answer = ()
+            return Reply(answer, 99, 0.5)
+
+        return SimpleNamespace(query=query)
+
+    async def execute(self, **options: Any) -> Reply[Any]:
+        node: Any = SimpleNamespace(
+            name="n1",
+            config=SimpleNamespace(datacenter="home"),
+            server=SimpleNamespace(servers=SimpleNamespace(query=self.here)),
+            servers=SimpleNamespace(with_token=lambda _token: self),
+            wan=self,
             random=Random(1),
         )
+        return await QueryExecution(node).execute(UNRESTRICTED, "web", ReadOptions(**options))
 
 
 @pytest.mark.parametrize(
@@ -170,14 +185,9 @@ async def test_the_query_is_forwarded_with_its_consistency_mode():
     """The other data centre need not have it."""
     world = World(Failover(1), {"home": (), "near": instances("near", 1)})
 
-    await world.execute(ExecuteQuery("web", consistency=Consistency.STALE, max_stale=3.0))
+    await world.execute(consistency=Consistency.STALE, max_stale=3.0, after=5)
 
-    (asked,) = world.asked
-    assert ("web", Consistency.STALE, 3.0) == (
-        asked.service.service,
-        asked.consistency,
-        asked.max_stale,
-    )
+    assert [("web", ReadOptions(Consistency.STALE, max_stale=3.0))] == world.asked
 
 
 async def test_instances_come_in_another_order_each_time_unless_the_nearest_come_first():
@@ -194,17 +204,6 @@ async def test_instances_come_in_another_order_each_time_unless_the_nearest_come
 
 async def test_an_unknown_query_is_unknown():
     """No other data centre is asked what it means."""
-    world = World(Failover(9), {"home": ()})
+    world = World(Failover(9), {"home": ()}, is_known=False)
 
-    async def nothing(_request: Request[Any]) -> Any:
-        return Reply(None, 3)
-
-    reply = await execute(
-        ExecuteQuery("none"),
-        here=nothing,
-        anywhere=world.anywhere,
-        datacenter="home",
-        random=Random(1),
-    )
-
-    assert Reply(None, 3) == reply
+    assert Reply(None, 7) == await world.execute()

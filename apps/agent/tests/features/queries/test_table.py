@@ -2,53 +2,52 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from catalog.features.coordinates.table import SetCoordinates
-from catalog.registry.coordinates import Coordinate
-from catalog.registry.services.checks import Status
-from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
-from catalog.features.services.queries import Lookup
-from catalog.registry.services.values import CheckState, Node, Service
-from catalog.store.command import Applied, Command, Refusal
-from catalog_agent.features.queries.requests import ExecuteQuery, ExplainQuery, Queries, RunQuery
-from catalog_agent.features.queries.table import DeleteQuery, SetQuery
-from catalog_agent.features.queries.values import PreparedQuery, QueryService, Template
-from tests.catalog.stores import Registry
-
-Write = Callable[..., list[Applied]]
+from catalog import Node, Refusal, Service, Status
+from catalog.registry.coordinates import Coordinate, Coordinates
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import CheckState
+from catalog.registry.sessions.part import Sessions
+from catalog.registry.sessions.values import SessionRecord
+from catalog_agent.features.queries import PreparedQuery, Queries, QueryService, Template
+from tests.catalog.registry.services.steps import refusal
+from tests.catalog.stores import Store
 
 
-def query(name: str, id: str = "", template: Template | None = None, **service) -> SetQuery:
-    """Return the command that stores a query."""
+def query(name: str, id: str = "", template: Template | None = None, **service) -> PreparedQuery:
+    """Return a query, by default for the service "web"."""
     wanted = QueryService(**{"service": "web", **service})
-    return SetQuery(PreparedQuery(id or f"id-{name}", wanted, name, template=template))
+    return PreparedQuery(id or f"id-{name}", wanted, name, template=template)
+
+
+def write(store: Store, *queries: PreparedQuery) -> None:
+    """Store queries."""
+    for one in queries:
+        store.do(Queries.set, one)
 
 
 @pytest.fixture
-def full(registry: Registry, write: Write) -> Registry:
+def full(store: Store) -> Store:
     """Three instances of "web": blue that passes, green that warns, and one that is critical."""
-    found: list[Command[Any]] = []
     for number, (tag, status) in enumerate(
         (("blue", Status.PASSING), ("green", Status.WARNING), ("red", Status.CRITICAL))
     ):
         node = f"n{number}"
-        found += [
-            RegisterNode(Node(node, f"10.0.0.{number}", {"rack": tag})),
-            RegisterService(node, Service("web", tags=[tag], meta={"v": str(number)})),
-            RegisterCheck(node, CheckState("c", status), "web"),
-            SetCoordinates([Coordinate(node, (float(number),))]),
-        ]
-    write(registry, *found)
-    return registry
+        store.do(Services.register_node, Node(node, f"10.0.0.{number}", {"rack": tag}))
+        store.do(
+            Services.register_service, node, Service("web", tags=[tag], meta={"v": str(number)})
+        )
+        store.do(Services.register_check, node, CheckState("c", status), "web")
+        store.do(Coordinates.update, (Coordinate(node, (float(number),)),))
+    return store
 
 
-def nodes(registry: Registry, name: str, **asked: Any) -> list[str] | None:
+def nodes(store: Store, name: str, **asked: Any) -> list[str] | None:
     """Return the nodes that a query gives."""
-    result = registry.find(ExecuteQuery(name, **asked))[0]
+    result = store.read(Queries.select, name, **asked).value
     return None if result is None else [one.node.name for one in result.instances]
 
 
@@ -66,74 +65,74 @@ def nodes(registry: Registry, name: str, **asked: Any) -> list[str] | None:
         ({"service": "other"}, []),
     ],
 )
-def test_a_query_gives_what_it_asks_for(full: Registry, write: Write, service, expected) -> None:
+def test_a_query_gives_what_it_asks_for(full: Store, service, expected) -> None:
     """It omits critical instances, and sorts by distance if `near` is set."""
     write(full, query("q", **service))
 
     assert expected == nodes(full, "q") == nodes(full, "id-q")
 
 
-def test_a_request_can_override_near(full: Registry, write: Write) -> None:
+def test_a_request_can_override_near(full: Store) -> None:
     """The request's `near` replaces that of the query."""
     write(full, query("q", near="n0"))
 
     assert nodes(full, "q", near="n2") == ["n1", "n0"]
 
 
-def test_near_may_mean_the_agent_or_the_client(full: Registry, write: Write) -> None:
+def test_near_may_mean_the_agent_or_the_client(full: Store) -> None:
     """The query or the request may set it. An unknown client address has no effect."""
     write(full, query("q", near="_agent"), query("r", near="_ip"))
 
     assert nodes(full, "q", agent="n2") == ["n1", "n0"] == nodes(full, "r", address="10.0.0.2")
     assert nodes(full, "q", agent="n2", near="_ip", address="10.0.0.0") == ["n0", "n1"]
     for unknown in ("n9", ""):
-        result = full.find(ExecuteQuery("q", agent=unknown))[0]
+        result = full.read(Queries.select, "q", agent=unknown).value
         assert ("", 2) == (result.near, len(result.instances))
-    assert full.find(ExecuteQuery("r", address="10.9.9.9"))[0].near == ""
+    assert full.read(Queries.select, "r", address="10.9.9.9").value.near == ""
 
 
-def test_a_query_runs_without_being_stored(full: Registry) -> None:
+def test_a_query_runs_without_being_stored(full: Store) -> None:
     """Another data centre sends the whole query."""
-    found, index, topics = full.find(RunQuery(QueryService("web", tags=["green"], near="n0")))
+    found = full.read(Queries.run, QueryService("web", tags=["green"], near="n0"))
+    topics = full.depends
 
-    assert ["n1"] == [one.node.name for one in found]
-    assert (full.find(Lookup("web"))[1], (("services", "service", "web"),)) == (index, topics)
+    assert ["n1"] == [one.node.name for one in found.value]
+    assert full.read(Services.lookup, "web").index == found.index
+    assert topics >= full.depends
 
 
-def test_a_query_is_explained_as_it_was_written(full: Registry, write: Write) -> None:
+def test_a_query_is_explained_as_it_was_written(full: Store) -> None:
     """The explanation has the template filled in."""
     write(full, query("geo-", template=Template(), service="${name.suffix}", near="_agent"))
 
-    explained = full.find(ExplainQuery("geo-web"))[0]
+    explained = full.read(Queries.explain, "geo-web").value
     assert ("web", "_agent") == (explained.service.service, explained.service.near)
-    assert full.find(ExplainQuery("none"))[0] is None
+    assert full.read(Queries.explain, "none").value is None
 
 
-def test_a_name_belongs_to_one_query(full: Registry, write: Write) -> None:
+def test_a_name_belongs_to_one_query(full: Store) -> None:
     """Another one is refused; a query may change its name, and free it."""
     write(full, query("q"))
-    (answer,) = write(full, query("q", id="other"))
-    assert Refusal.ID_TAKEN == answer.refusal
+    assert Refusal.ID_TAKEN == refusal(full, Queries.set, query("q", id="other"))
 
     write(full, query("r", id="id-q"))
-    assert write(full, query("q", id="other"))[0].ok
-    write(full, DeleteQuery("other"))
+    write(full, query("q", id="other"))
+    full.do(Queries.delete, "other")
     assert nodes(full, "q") is None
     assert nodes(full, "r") == ["n0", "n1"]
 
 
-def test_an_identical_write_changes_nothing(full: Registry, write: Write) -> None:
+def test_an_identical_write_changes_nothing(full: Store) -> None:
     """The index stays, and no reader is woken."""
     write(full, query("q"))
-    _, index, _ = full.find(Queries())
-    full.drain()
+    index = full.read(Queries.all).index
     write(full, query("q"))
 
-    assert index == full.find(Queries())[1]
-    assert not full.drain()
+    assert not full.changed
+    assert index == full.read(Queries.all).index
 
 
-def test_a_template_matches_names_with_its_prefix(full: Registry, write: Write) -> None:
+def test_a_template_matches_names_with_its_prefix(full: Store) -> None:
     """The longest prefix wins, and an exact name takes precedence."""
     write(
         full,
@@ -149,7 +148,7 @@ def test_a_template_matches_names_with_its_prefix(full: Registry, write: Write) 
     assert nodes(full, "geo-exact") == ["n1"]
 
 
-def test_a_template_may_take_a_name_apart(full: Registry, write: Write) -> None:
+def test_a_template_may_take_a_name_apart(full: Store) -> None:
     """It uses the groups of a regular expression."""
     regexp = Template(regexp="^(.+)-of-(.+)$")
     write(full, query("", id="t", template=regexp, service="${match(2)}", tags=["${match(1)}"]))
@@ -158,8 +157,18 @@ def test_a_template_may_take_a_name_apart(full: Registry, write: Write) -> None:
     assert nodes(full, "nothing-like-it") == []
 
 
-def test_a_template_that_yields_an_invalid_name_has_no_result(full: Registry, write: Write) -> None:
+def test_a_template_that_yields_an_invalid_name_has_no_result(full: Store) -> None:
     """The filled-in text is too long for a service's name."""
     write(full, query("", id="t", template=Template(), service="${name.full}${name.full}"))
 
     assert nodes(full, "x" * 600) is None
+
+
+def test_a_query_ends_with_its_session(full: Store) -> None:
+    """A prepared query may be bound to a session."""
+    full.do(Sessions.create, SessionRecord("a", "n0", node_checks=()))
+    write(full, PreparedQuery("q", QueryService("web"), session="a"))
+    assert full.read(Queries.get, "q").value is not None
+    full.do(Sessions.destroy, "a")
+
+    assert full.read(Queries.get, "q").value is None

@@ -30,8 +30,8 @@ from catalog import (
     needs,
     offered,
 )
-from catalog.members import MemberHealth
 from catalog.callers import HIDDEN
+from catalog.members import MemberHealth
 from catalog.servers.options import CURRENT
 from catalog.unchecked import evolve_unchecked
 from catalog.wan.view import Datacenter

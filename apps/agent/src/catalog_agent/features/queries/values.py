@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
+from catalog.callers import HIDDEN, WRITE, Caller, Need
 from catalog.limits import (
     check_name,
     check_names,
@@ -26,7 +27,6 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.callers import HIDDEN, WRITE, Caller, Need
 from catalog.registry.services.limits import check_tags
 from catalog.registry.services.values import Instance
 from catalog.unchecked import evolve_unchecked

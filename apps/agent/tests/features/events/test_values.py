@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import cbor2
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
-from catalog_agent.features.events.requests import Event, Events, FireEvent
+from catalog_agent.features.events import Event
 
 ID = "00000000-0000-0007-0000-000000000002"
 
@@ -32,17 +33,11 @@ def test_an_event_round_trips():
 def test_constructors_refuse_invalid_values(nonsense):
     """This includes invalid patterns and those that would be too slow."""
     with pytest.raises(ValueError, match=r"\w"):
-        FireEvent(**nonsense)
+        Event(ID, **nonsense)
 
 
-@given(st.binary() | st.just(Event(ID, "a", b"", "(", "", "", 0).to_payload()))
+@given(st.binary() | st.just(cbor2.dumps([ID, b"", "(", "", ""])))
 def test_an_invalid_event_is_refused(payload):
     """Any member can send it, so all invalid data raises the same error."""
     with pytest.raises(ProtocolError):
         Event.from_payload("deploy", payload, 0)
-
-
-def test_a_blocking_query_for_events_gets_its_full_wait():
-    """Its timeout includes the requested wait; a plain list returns at once."""
-    assert 60.0 == Events(after=3, wait=60.0).wait_seconds
-    assert 0.0 == Events(wait=60.0).wait_seconds
