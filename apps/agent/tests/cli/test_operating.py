@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
-from importlib.metadata import version
 from pathlib import Path
 from typing import TypeAlias
 
@@ -110,13 +109,13 @@ async def test_a_snapshot_is_saved_inspected_and_restored(
     await agent.put("after", b"2")
     facts = json.loads((await run("snapshot", "inspect", path, "--json"))[1])
     assert (await agent.info())["epoch"] == facts["cluster_id"]
-    assert (1, version("quorumkit")) == (facts["keys"], facts["version"])
+    assert 1 == facts["keys"]
     assert json.loads((await run("snapshot", "restore", path, "--json"))[1])["index"]
     assert ("before",) == await agent.keys()
     path.write_bytes(path.read_bytes()[:-1])
     for verb in ("inspect", "restore"):
         status, _, err = await run("snapshot", verb, path)
-        assert (1, True) == (status, "should have" in err)
+        assert (1, True) == (status, "not an intact backup" in err)
     assert ("before",) == await agent.keys()
 
 

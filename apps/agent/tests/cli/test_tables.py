@@ -124,7 +124,7 @@ async def test_a_table_that_is_too_large_is_shown_in_parts(run):
         _, rows, _ = await run(node, "table", "models", "--where", "team=red")
 
     assert status != 0
-    assert "16 MiB of one answer: select fewer with --where" in errors
+    assert "too large for one answer: select fewer with --where" in errors
     assert "ant" in rows
 
 

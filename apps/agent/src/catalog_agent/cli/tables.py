@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager
 from itertools import count
 from typing import Any, Final
 
 from attrs import asdict
 
+from catalog.errors import CatalogError
 from catalog.limits import CONTROL
 from catalog.registry.listing import Listing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
@@ -56,10 +57,12 @@ async def table(
         if not name:
             found = [asdict(one) for one in await client.look(Listing.tables)]
             via.show(found, summary(found))
-        elif not (watch or changes):
-            rows, _ = await read_rows(client, name, field, value)
-            via.show(rows, _rows(rows))
-        else:
+            return
+        with _advising_where():
+            if not (watch or changes):
+                rows, _ = await read_rows(client, name, field, value)
+                via.show(rows, _rows(rows))
+                return
             async with aclosing(_updates(watch_rows(client, name, field, value))) as updates:
                 for _ in range(1 + changes) if changes else count():
                     _print(await anext(updates), as_json=via.json)
@@ -84,6 +87,19 @@ async def _updates(results: AsyncIterator[dict[str, Any]]) -> AsyncGenerator[dic
             if key not in rows:
                 yield {"kind": "removed", "row": row}
         known = rows
+
+
+@contextmanager
+def _advising_where() -> Iterator[None]:
+    try:
+        yield
+    except (CatalogError, ValueError) as error:
+        if "it takes more than" not in str(error):
+            raise
+        raise Failure(
+            "the rows are too large for one answer: select fewer with --where FIELD=VALUE; "
+            "`catalog table` lists the fields"
+        ) from error
 
 
 def _print(update: dict[str, Any], *, as_json: bool) -> None:
