@@ -13,6 +13,7 @@ from catalog_agent.features.queries import (
     QueryExecution,
     QueryService,
 )
+from catalog_agent.features.restores import Restores
 from tests.catalog.node.access.cases import (
     ANONYMOUS,
     ID,
@@ -41,6 +42,7 @@ CALLS: dict[str, list[Case]] = {
     "query:read:qa": [case(Queries.get, ID)],
     "query:write:qa": [case(Queries.set, QUERY), case(Queries.delete, ID)],
     "query:write:qa service:read:new": [case(Queries.set, PreparedQuery(ID, QueryService("new")))],
+    "acl:write": [case(Queries.select, "qa"), case(Restores.last)],
     "event:write:ev": [case(UserEvents.fire, "ev")],
 }  # fmt: skip
 
@@ -107,8 +109,8 @@ ENDPOINTS = {
 }
 """Method, path and body of requests, separated by semicolons."""
 
-DISRUPTIVE = ("PUT agent/leave", "GET agent/monitor")
-"""Requests that are only sent when they must be denied."""
+DISRUPTIVE = ("PUT agent/leave", "GET agent/monitor", "Queries.select(")
+"""These are only sent when they must be denied: they end the agent, wait, or hide nothing."""
 
 DNS = {
     "sv-a.service.consul A": ONE,

@@ -4,18 +4,35 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import partial
 
 import httpx
+import pytest
 import trio
+from attrs import evolve
 
 from catalog import PermissionDenied
+from catalog.registry.access.part import Tokens
+from catalog.testing import open_cluster
 from catalog_agent.features.events import UserEvents
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from catalog_agent.registry import equip
-from tests.catalog.node.access.test_lasting_requests import REVOCATIONS, TOKEN, root
+from catalog_agent.registry import AgentRegistry, equip
+from tests.catalog.node.access.test_lasting_requests import POLICY, REVOCATIONS, TOKEN
 
-__all__ = ["root"]  # fixtures
+
+@pytest.fixture
+async def root(autojump_clock, acl):
+    """The catalog of a server, with the management token."""
+    configure = partial(evolve, acl=acl)
+    async with open_cluster(
+        AgentRegistry, servers=1, clients=0, configure=configure, application=equip
+    ) as cluster:
+        await trio.sleep(2)
+        root = cluster.nodes["s1"].with_token("root")
+        await root.do(Tokens.set_policy, POLICY)
+        await root.do(Tokens.set_token, TOKEN)
+        yield root
 
 
 @REVOCATIONS
@@ -44,7 +61,6 @@ async def test_a_wait_returns_no_event_after_a_revocation(
     autojump_clock, root, revocation, nursery
 ):
     """It fails, or its result is empty."""
-    await equip(root)
     user = root.with_token(TOKEN.secret)
 
     async def revoke() -> None:

@@ -12,7 +12,7 @@ from catalog import Reply
 from catalog.node.lookups import Lookups
 from catalog.operator import Wan
 from catalog.registry.services.part import Services
-from catalog.registry.services.values import Instance, NodeView, View
+from catalog.registry.services.values import Instance, Node, NodeView, View
 from catalog.registry.steps import RegisterCheck, RegisterNode, RegisterService, Step
 from catalog.servers.options import CURRENT, STALE
 from catalog_agent.http import field_names
@@ -101,11 +101,20 @@ async def nodes(call: HttpRequest) -> Response:
     """Return all nodes."""
     passes, meta = filter_of(call, NODE_FIELDS), call.options.node_meta
     reply = await read_nodes(call, instances=False, near=near_of(call), node_meta=meta)
-    return await respond_list(call, reply, iter, passes, each=_node_of_view)
+
+    def listed(view: NodeView) -> Json | bytes:
+        to_json = _external_node if view.health is None else _node_with_agent
+        return to_json(view.node) if passes else call.site.encodings.of(to_json, view.node)
+
+    return await respond_list(call, reply, lambda views: map(listed, views), passes)
 
 
-def _node_of_view(view: NodeView) -> Json:
-    return node(view.node, agent=view.health is not None)
+def _external_node(one: Node) -> Json:
+    return node(one, agent=False)
+
+
+def _node_with_agent(one: Node) -> Json:
+    return node(one, agent=True)
 
 
 async def services(call: HttpRequest) -> Response:

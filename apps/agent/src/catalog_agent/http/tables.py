@@ -6,9 +6,9 @@ The rows are read as `catalog table` reads them.
 from __future__ import annotations
 
 from attrs import asdict
-from catalog.registry.listing import UNKNOWN_TABLE, Listing
 
 from catalog import Refused
+from catalog.registry.listing import UNKNOWN_TABLE, Listing
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import Response
