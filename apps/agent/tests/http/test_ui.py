@@ -18,7 +18,7 @@ from benchmarks.agent.browser import (
     open_servers,
 )
 from catalog import AgentConfig, Service, TtlCheck, blocking
-from examples.gpus import GPUS, WORKERS, Claim, Worker
+from examples.gpus import Gpus, Worker
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)]
 expect.set_options(timeout=PATIENCE_SECONDS * 1000)
@@ -157,24 +157,24 @@ def test_the_rows_of_a_custom_registry_are_live(visit, tmp_path):
     config = AgentConfig(
         "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=tmp_path / "s1"
     )
-    with blocking.open_node(config, GPUS) as node, ExitStack() as stack:
+    with blocking.open_catalog(config, Gpus()) as node, ExitStack() as stack:
         agent = PageAgent(tmp_path, "c1", f'join = ["{node.address}"]\n')
         stack.callback(agent.api.close)
         stack.callback(agent.kill)
         wait_until(lambda: _answers(agent))
-        stack.enter_context(node.keep(WORKERS, Worker("<b>w1</b>", "h100")))
+        stack.enter_context(node.keep(Gpus.offer, Worker("<b>w1</b>", "h100")))
         page = visit(agent, "tables", token="")
         page.get_by_role("link", name="workers").click()
         rows = panel(page, "Rows")
         expect(rows).to_contain_text("<b>w1</b>")
 
-        with node.keep(WORKERS, Worker("w2", "a100")):
-            node.do(Claim("a100", "training"))
+        with node.keep(Gpus.offer, Worker("w2", "a100")):
+            node.do(Gpus.claim, "a100", "training")
             expect(rows).to_contain_text("training")
-            page.get_by_label("Where").fill("free=h100")
+            page.get_by_label("Where").fill("model=h100")
             page.get_by_label("Where").press("Enter")
             expect(rows).to_contain_text("1 row")
-        assert agent.api.get("tables/workers (holders)").status_code == 404
+        assert agent.api.get("tables/tokens.token_rows").status_code == 404
 
 
 def test_the_first_view_works_with_servers_of_the_library(visit, tmp_path):

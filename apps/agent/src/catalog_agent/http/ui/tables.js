@@ -17,7 +17,7 @@ function List() {
   ];
   return html`<${Panel} title="Tables">
     <${Loaded} live=${live}>
-      ${(rows) => html`<${Table} columns=${["Table", "Feature", "Rows", "Indexes"]} rows=${rows} cells=${cells} empty="There is no table of an application that you may read." />`}
+      ${(rows) => html`<${Table} columns=${["Table", "Class", "Rows", "Fields"]} rows=${rows} cells=${cells} empty="There is no table of an application that you may read." />`}
     <//>
   <//>`;
 }
@@ -38,7 +38,7 @@ function Rows({ name, where }) {
       ${data.count > limit && html`<${More} onClick=${() => setLimit(limit * 4)} />`}`;
   }
   return html`<${Panel} title="Rows" aside=${live.data && count(live.data.count, "row")}>
-    <${Search}><${Field} label="Where" name="where" placeholder="INDEX=VALUE or key=VALUE" /><//>
+    <${Search}><${Field} label="Where" name="where" placeholder="FIELD=VALUE or key=VALUE" /><//>
     <${Loaded} live=${live}>${table}<//>
   <//>`;
 }
