@@ -7,7 +7,7 @@ import trio
 from attrs import Factory, define
 
 import quorum
-from catalog import BaseRegistry, CatalogError
+from catalog import BaseRegistry, CatalogError, KeptTable
 from catalog.testing import Cluster, open_cluster
 from quorum.batteries import Table
 from quorum.trio.server import loop_of
@@ -129,3 +129,35 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
         for node in cluster.nodes.values():
             assert await node.is_ready()
             assert (*others, "unanswered") == names_at(node)
+
+
+async def test_an_edited_reaction_to_an_expiry_is_refused_after_a_crash(autojump_clock):
+    """The entries since the snapshot call only the library, which calls the application."""
+
+    def with_note(note):
+        @define
+        class Guests(BaseRegistry):
+            __release__ = note
+            present: KeptTable[str] = Factory(KeptTable)
+            gone: Table[str, str] = Factory(Table)
+
+            @quorum.command
+            def enter(self, name: str) -> None:
+                self.present.put(name, name, ttl=10)
+
+            def _on_row_removed(self, _table, row):
+                self.gone.put(row, note)
+
+        return Guests
+
+    async def edit(old, new):
+        async with open_cluster(old, servers=1, clients=0) as cluster:
+            await cluster.nodes["s1"].do(old.enter, "eva")
+            await cluster.nodes["s1"].raft.take_snapshot()
+            await trio.sleep(30)
+            await cluster.crash("s1")
+            await cluster.start("s1", new)
+
+    with pytest.raises((CatalogError, ExceptionGroup)) as raised:
+        await edit(with_note("expired"), with_note("has left"))
+    assert "The old code must run once" in str(first_error(raised.value))

@@ -2,8 +2,7 @@
 
 A *release* is one version of the user's class, with the schemas of its commands. Each follower
 reports its version and a digest of its schemas to the leader. When all reports equal the leader's
-own, the leader switches the cluster to that version, and records the schemas in the log. `catalog`
-does the same for its features, with `may_activate_release`.
+own, the leader switches the cluster to that version, and records the schemas in the log.
 
 A new cluster cannot wait for that, because its first command needs schemas. If its first servers
 (the founders) run different releases, only the oldest release is understood by all. So the founder
@@ -23,7 +22,7 @@ from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
 from quorum.log import log_event
 from quorum.objects.commands import NotUpgraded
 
-if TYPE_CHECKING:  # a client agent of `catalog` imports this module, and needs no server
+if TYPE_CHECKING:
     from quorum.objects.replicated_object import Replicated, Write
     from quorum.trio.server import Server
 

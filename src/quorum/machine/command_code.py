@@ -52,7 +52,7 @@ class CommandCode:
 
 
 def command_code_of(machine: StateMachine) -> CommandCode | None:
-    """Return the code of a replicated class or of a `catalog` store.
+    """Return the code of a replicated class.
 
     Return None for any other machine. Its author decides what happens to old commands.
     """

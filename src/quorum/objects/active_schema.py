@@ -1,7 +1,5 @@
 """The schemas that a cluster has recorded, and the translation between them and our own.
 
-This is the one rule for releases, of replicated objects and of the features of `catalog`.
-
 Annotations do not say which fields are new. So the log records the schemas of one release, the
 *active* one: at first that of the oldest founder, and later each release that all servers run (see
 `quorum.calls.releases`). During a rolling upgrade, all servers write commands, results and
@@ -48,11 +46,6 @@ UNTIL_ALL: Final = (
 def result_key(command: str) -> str:
     """Return the key of the schema of a command's result."""
     return f"{command}()"
-
-
-def stored_key(name: str) -> str:
-    """Return the key of the schema of one part of a state, such as a table."""
-    return f".{name}"
 
 
 def release_of(schemas: Schemas, versions: object = None) -> int:
@@ -130,8 +123,7 @@ class ActiveSchema:
     @cached_property
     def drops_values(self) -> bool:
         """True if this release drops a stored field, so that its state differs on purpose."""
-        stored = (key for key in self._readers if key == STATE or key.startswith(stored_key("")))
-        found = (one for key in stored for one in self._readers[key].differences())
+        found = self._readers[STATE].differences() if STATE in self else ()
         return any(one.kind == "dropped" for one in found)
 
     def check_follows(self, previous: ActiveSchema | None) -> None:
@@ -222,12 +214,6 @@ class ActiveSchema:
         if not self.is_own and key in self:
             with suppress(Untranslatable):
                 return self._projectors[key].translate(plain)
-        return plain
-
-    def without_new_fields(self, key: str, plain: Any) -> Any:
-        """Return a value of this release without the fields that the recorded one lacks."""
-        with suppress(Untranslatable):
-            return self.read(key, self._projectors[key].translate(plain))
         return plain
 
     def read(self, key: str, plain: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Converts typed values to and from CBOR with cattrs, for replicated objects and for `catalog`.
+"""Converts typed values to and from CBOR with cattrs, for replicated objects.
 
 Dicts keep their order, since a machine may depend on it. Sets have none that two processes agree
 on, so they are written sorted by their elements' bytes: equal values have equal bytes. A field that
@@ -83,6 +83,9 @@ _RUN_ITEMS: Final = 10_000
 _UNKNOWN_MEMBERS_MAX: Final = 1024
 """How many objects for unknown members of enums are cached."""
 
+_AS_DECODED: Final = (str, int, bool, float, bytes)
+"""A decoded value of exactly such a type needs no conversion."""
+
 _accepts_unknown_members: ContextVar[bool] = ContextVar("accepts_unknown_members", default=False)
 
 
@@ -97,11 +100,9 @@ def from_other_release() -> Iterator[None]:
 
 
 class Converter(Cbor2Converter):
-    """Converts all supported types. A subclass may make records in another way, or check more."""
+    """Converts all supported types."""
 
-    def __init__(self, *, validate: bool = False) -> None:
-        """With `validate`, the code of a record's class may refuse or change its fields."""
-        self._validate = validate
+    def __init__(self) -> None:
         super().__init__(
             detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
         )
@@ -130,9 +131,6 @@ class Converter(Cbor2Converter):
         self._register(_has_hidden_items, self._named_tuple_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
         self.register_structure_hook_func(_is_literal, _choice)
-        for kind in CUSTOM_TYPES:
-            self._register_custom(kind)
-        _CONVERTERS.append(self)
 
     def hooks(self, kind: Any, advice: str) -> Hooks:
         """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
@@ -143,19 +141,10 @@ class Converter(Cbor2Converter):
             name = getattr(error.type_, "__name__", error.type_)
             raise TypeError(f"{name} is not a supported type; {advice}") from None
 
-    def omits_defaults(self, kind: type) -> bool:  # noqa: ARG002 - a default
-        """Return whether the fields of a class are left out while they have their defaults."""
-        return False
-
-    def coerce(self, value: Any, kind: type) -> Any:
-        """Convert a scalar of another type. An int stays one in a float field, as in Python."""
-        return value if isinstance(value, int) and kind in (int, float) else kind(value)
-
     def gen_unstructure_attrs_fromdict(self, cl: type[T]) -> Callable[[T], dict[str, Any]]:
         """Write also the fields with `init=False`, because they are state too."""
-        omits, overrides = self.omits_defaults(cl), self._overrides(cl)
         return make_dict_unstructure_fn(
-            cl, self, _cattrs_omit_if_default=omits, _cattrs_include_init_false=True, **overrides
+            cl, self, _cattrs_include_init_false=True, **self._overrides(cl)
         )
 
     def gen_structure_attrs_fromdict(self, cl: type[T]) -> Callable[[Mapping[str, Any], Any], T]:
@@ -170,7 +159,7 @@ class Converter(Cbor2Converter):
             _cattrs_include_init_false=not late,
             **self._overrides(cl),
         )
-        if not (self._validate or only_stores_fields(origin) or has_overrides(origin)):
+        if not (only_stores_fields(origin) or has_overrides(origin)):
             return self._stored_record_hook(cl)  # `read` has shown that its types are supported
 
         def read_frozen(plain: Mapping[str, Any], kind: Any) -> T:
@@ -185,12 +174,18 @@ class Converter(Cbor2Converter):
         """Return the hook for a class that runs code of its own; see `stored_records`."""
         kind = get_origin(annotation) or annotation
         hooks = {name: self._field_hooks(annotation, name) for name in field_names(kind) or ()}
+        hints = {name: field_hint(annotation, name) for name in hooks}
+        scalars = {name: hint if hint in _AS_DECODED else None for name, hint in hints.items()}
         make = record_maker(kind)
 
         def read(plain: Mapping[str, Any], _: Any) -> Any:
             if unknown := plain.keys() - hooks.keys():
                 raise ForbiddenExtraKeysError("", kind, unknown)
-            return make({name: hooks[name].typed(value) for name, value in plain.items()})
+            typed = {
+                name: value if type(value) is scalars[name] else hooks[name].typed(value)
+                for name, value in plain.items()
+            }
+            return make(typed)
 
         return read
 
@@ -211,7 +206,10 @@ class Converter(Cbor2Converter):
         # For a bare `Final`, cattrs has chosen this hook by the type of the default.
         if value.__class__ is kind or kind is Final:
             return value
-        return _choice(value, kind) if isinstance(kind, EnumType) else self.coerce(value, kind)
+        if isinstance(kind, EnumType):
+            return _choice(value, kind)
+        # An int stays one in a float field, as in Python.
+        return value if isinstance(value, int) and kind in (int, float) else kind(value)
 
     def _hooks(self, kind: Any) -> Hooks:
         read = self.get_structure_hook(kind)
@@ -284,15 +282,13 @@ class Converter(Cbor2Converter):
         )
 
 
-_CONVERTERS: Final[list[Converter]] = []
 _CHOICES: Final = Cbor2Converter()
 
 
 def add_custom_type(kind: type) -> None:
     """Register the hooks of a class in `CUSTOM_TYPES`."""
     field_names.cache_clear()
-    for converter in _CONVERTERS:
-        converter._register_custom(kind)  # noqa: SLF001 - of this module
+    CONVERTER._register_custom(kind)  # noqa: SLF001 - of this module
 
 
 def _check_init_vars(kind: type, hints: Mapping[str, Any]) -> None:

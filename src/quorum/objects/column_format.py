@@ -6,7 +6,6 @@ steps of loops that run in C, and no call of a Python function. A column is one 
     ["rows", plain values]                    any values, each converted by its `Form`
     ["repeated", plain values, u16 numbers]   each distinct value once; no numbers if there is one
     ["decimals", column of texts]
-    ["encoded", column of bytes]              immutable values, each in CBOR
     ["optional", flags, column]               a byte for each value; then those that are not None
     ["records", {name: column}]
     ["tuples", [column, ...]]                 tuples of a fixed length
@@ -29,7 +28,6 @@ from typing import Any, Final, TypeAlias
 from quorum.objects.object_graph import BLOCK
 from quorum.objects.pydantic_models import GIVEN
 from quorum.objects.records import as_key
-from quorum.objects.tuples import loads_with_tuples
 
 Column: TypeAlias = list[Any]
 Reader: TypeAlias = Callable[[Column, int], Iterable[Any]]
@@ -89,8 +87,6 @@ def read_plain(column: Column, size: int) -> list[Any]:
             values = _read_repeated(distinct, numbers, size)
         case ["decimals", texts]:
             values = list(map(Decimal, read_plain(texts, size)))
-        case ["encoded", encodings]:
-            values = list(map(loads_with_tuples, read_plain(encodings, size)))
         case ["optional", _, _]:
             values = read_optional(column, read_plain)
         case ["records", dict(fields)]:

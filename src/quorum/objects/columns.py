@@ -24,16 +24,14 @@ from attrs import evolve
 
 from quorum.machine.local_errors import raise_if_local
 from quorum.objects import layouts
-from quorum.objects.cattrs_types import CONVERTER, Converter
 from quorum.objects.column_format import Column
 from quorum.objects.conversion import Form
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.hooks import Hooks
-from quorum.objects.layouts import Layout, Make
+from quorum.objects.layouts import Layout
 from quorum.objects.object_graph import DEPTH_MAX, SCALARS, field_names
 from quorum.objects.pydantic_models import is_model, is_simple_model
 from quorum.objects.records import (
-    field_defaults,
     field_hints,
     filled,
     has_overrides,
@@ -86,10 +84,6 @@ class Columns:
         """Return the value of a decoded column; raise any error if that is invalid."""
         return self._layout.unpack(column, 1)[0]
 
-    def maker(self, annotation: Any) -> Make:
-        """Return the function that makes records as the converter does."""
-        return column_maker(get_origin(annotation) or annotation)
-
     def _new_layout(self, kind: Any, level: int) -> Layout:
         form = self._form_of(kind)
         rows = Layout(Hooks(form.plain, form.typed), DEPTH_MAX - level)
@@ -125,7 +119,7 @@ class Columns:
             if isinstance(layout, layouts.Dicts) and is_read_only_mapping(kind, name):
                 fields[name] = evolve(layout, kind=MappingProxyType)
         is_simple = only_stores_fields(kind) or only_checks_fields(kind)
-        return layouts.Records(*common, is_simple, self.maker(annotation), omitted={})
+        return layouts.Records(*common, is_simple, column_maker(kind))
 
 
 def _union(members: Sequence[Any], rows: Layout, part: Callable[[Any], Layout]) -> Layout:
@@ -180,34 +174,3 @@ def _is_record(kind: Any) -> bool:
     if is_model(kind):
         return is_simple_model(kind)
     return not has_overrides(kind)
-
-
-class StoreColumns(Columns):
-    """The columns of the tables of `catalog`, whose converter has other rows for many types."""
-
-    def __init__(self, kind: Any, converter: Converter = CONVERTER, *, is_immutable: bool) -> None:
-        """`is_immutable` promises that no such value changes, so equal parts may be one object."""
-        self._converter, self._is_immutable = converter, is_immutable
-        super().__init__(kind, partial(Form, converter=converter))
-
-    def _choose(self, kind: Any, rows: Layout, part: Callable[[Any], Layout]) -> Layout:
-        origin = get_origin(kind) or kind
-        if kind in SCALARS or (_is_record(origin) and not is_model(origin)):
-            return self._without_defaults(super()._choose(kind, rows, part))
-        if origin in (list, tuple, dict):
-            parts = (part(one) for one in get_args(kind) if one is not ...)
-            are_flat = all(isinstance(one, layouts.Scalars | layouts.Encoded) for one in parts)
-            if not (self._is_immutable and are_flat):
-                return super()._choose(kind, rows, part)
-        return layouts.Encoded(rows.form, rows.depth_max) if self._is_immutable else rows
-
-    def _without_defaults(self, layout: Layout) -> Layout:
-        if not (self._is_immutable and isinstance(layout, layouts.Records)):
-            return layout
-        omitted: dict[str, Any] = {}
-        if self._converter.omits_defaults(layout.kind):
-            for name, default in field_defaults(layout.kind).items():
-                # The default depends on the record, or there is no fixed one.
-                with suppress(TypeError, LookupError):
-                    omitted |= {name: default()} if default else {}
-        return evolve(layout, omitted=omitted, is_simple=False)

@@ -17,6 +17,7 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import wraps
 from hashlib import blake2b
+from types import FunctionType
 from typing import (
     Any,
     Concatenate,
@@ -56,7 +57,7 @@ from quorum.objects.transactions import in_transaction
 from quorum.objects.translation import read_answer, read_request
 from quorum.objects.tuples import dumps_with_tuples, loads_with_tuples
 from quorumkit.caching import cached_property
-from quorumkit.functions import is_deferred, signature_of
+from quorumkit.functions import Binder, is_deferred, signature_of
 
 P = ParamSpec("P")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -159,10 +160,8 @@ class CommandMethod:
         return {each.name for each in parameters if each.default is each.empty}
 
     @cached_property
-    def _positional(self) -> int:
-        """The number of arguments that can be passed by position."""
-        parameters = self._signature.parameters.values()
-        return sum(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
+    def _binder(self) -> Binder:
+        return Binder(self._signature)
 
     @cached_property
     def _result(self) -> Form:
@@ -243,16 +242,10 @@ class CommandMethod:
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return all arguments by name, with their defaults."""
-        if not kwargs and len(args) == self._positional == len(self._forms):  # `bind` is slow
-            return dict(zip(self._forms, args, strict=True))
-        if not args and list(kwargs) == list(self._forms):
-            return dict(kwargs)
         try:
-            given = self._signature.bind(*args, **kwargs)
+            return self._binder.bind(args, kwargs)
         except TypeError as error:
             raise TypeError(f"{self}: {error}") from None
-        given.apply_defaults()
-        return given.arguments
 
     def _pack_proven(self, arguments: dict[str, Any]) -> dict[str, Any] | None:
         """Convert the arguments if their classes prove them right, and they share no object."""
@@ -497,9 +490,10 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
     # `wraps` copies this mark to our wrapper, and to those of outer decorators.
     known.method.__dict__[_MARK] = known
     note_import(known.method)
+    class_cell = None
 
-    @wraps(known.method)
     def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        nonlocal class_cell  # see `_share_class_cell`
         running = RUNNING.get()
         if running is None and is_served(self):
             raise TypeError(
@@ -510,7 +504,22 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
             return in_transaction(known.call_within, running.moment, self, args, kwargs)
         return in_transaction(known.method, self, *args, **kwargs)
 
-    return guarded
+    return wraps(known.method)(_share_class_cell(guarded, known.method))
+
+
+def _share_class_cell(wrapper: Any, method: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the wrapper, with the cell in which `super()` finds its class as its `class_cell`.
+
+    To add slots, attrs replaces the class. It corrects that cell in the closures of the class's
+    functions, but does not look behind a wrapper, so `super()` would fail in a command.
+    """
+    inner = inspect.unwrap(method)
+    if not inspect.isfunction(inner) or "__class__" not in inner.__code__.co_freevars:
+        return cast("Callable[..., Any]", wrapper)
+    cell = (inner.__closure__ or ())[inner.__code__.co_freevars.index("__class__")]
+    cells = dict(zip(wrapper.__code__.co_freevars, wrapper.__closure__, strict=True))
+    closure = tuple((cells | {"class_cell": cell}).values())
+    return FunctionType(wrapper.__code__, wrapper.__globals__, closure=closure)
 
 
 def marked(method: object) -> CommandMethod | None:

@@ -10,7 +10,7 @@ from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin
 import cbor2
 
 from quorum.errors import ConfigError
-from quorum.objects.cattrs_types import CONVERTER, Converter, add_custom_type
+from quorum.objects.cattrs_types import CONVERTER, add_custom_type
 from quorum.objects.custom_types import CUSTOM_TYPES, CustomType
 from quorum.objects.object_graph import SCALARS
 from quorum.objects.pydantic_models import is_model
@@ -36,7 +36,7 @@ TYPES_ADVICE: Final = (
 class Form:
     """The serializer for values of one type."""
 
-    def __init__(self, kind: Any, converter: Converter = CONVERTER) -> None:
+    def __init__(self, kind: Any) -> None:
         """Raise TypeError if values of this type cannot be deserialized."""
         parameters = getattr(kind, "__parameters__", ())
         if parameters and not is_model(kind):  # unbound type variables accept any plain value
@@ -44,7 +44,7 @@ class Form:
         members = get_args(kind) if get_origin(kind) in (Union, UnionType) else ()
         is_optional = len(members) == 2 and NoneType in members
         self._classes = members if is_optional else (NoneType if kind is None else kind,)
-        hooks = converter.hooks(None if kind is NoneType else kind, TYPES_ADVICE)
+        hooks = CONVERTER.hooks(None if kind is NoneType else kind, TYPES_ADVICE)
         self.plain = hooks.plain
         """Converts a value to types that CBOR supports."""
         self.typed = hooks.typed

@@ -25,8 +25,8 @@ def former_fields(**fields: str | None) -> Callable[[C], C]:
     lacks has another value than its default.
 
     It works for each attrs class, dataclass and pydantic model that is stored or sent: a replicated
-    class, a value in it, and the rows and commands of `catalog`. Keep the declaration for as long
-    as you may restore a backup of the earlier release.
+    class, a value in it, or an argument. Keep the declaration for as long as you may restore a
+    backup of the earlier release.
     """
 
     def mark(kind: C) -> C:

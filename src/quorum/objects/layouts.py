@@ -36,7 +36,6 @@ from quorum.objects.interruptible import Interruptible, dumps
 from quorum.objects.object_graph import are_only_parts, blocks, differ
 from quorum.objects.pydantic_models import GIVEN, model_maker, required_fields, writes_given
 from quorum.objects.stored_records import record_maker
-from quorum.objects.tuples import loads_with_tuples
 
 Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
 """Makes records from the values of their fields, with one list for each field."""
@@ -218,29 +217,6 @@ class Choices(Layout):
             return super().unpack(column, size)
         _, distinct, numbers = column
         return read_plain(["repeated", list(map(self.form.typed, distinct)), numbers], size)
-
-
-@frozen
-class Encoded(Layout):
-    """Immutable values. Those with the same encoding become one object, which saves memory."""
-
-    def fits(self, _values: list[Any]) -> bool:
-        return True
-
-    def _split(self, values: list[Any], **_: bool) -> Column:
-        objects = dict(zip(map(id, values), values, strict=True))
-        encodings = {key: cbor2.dumps(self.form.plain(one)) for key, one in objects.items()}
-        return ["encoded", scalar_column(list(map(encodings.__getitem__, map(id, values))))]
-
-    def _has_only_parts(self, _values: list[Any]) -> bool:
-        return False
-
-    def unpack(self, column: Column, size: int) -> list[Any]:
-        if column[0] != "encoded":
-            return super().unpack(column, size)
-        encodings = read_plain(column[1], size)
-        values = {one: self.form.typed(loads_with_tuples(one)) for one in dict.fromkeys(encodings)}
-        return list(map(values.__getitem__, encodings))
 
 
 # Unions.
@@ -446,22 +422,18 @@ class Records(_Fields):
     """Objects of an attrs class or a dataclass."""
 
     make: Make
-    omitted: Mapping[str, Any]
-    """The column of one of these fields is left out if it has only this default."""
 
     def _split(self, values: list[Any], *, verify: bool) -> Column:
-        columns = {}
-        for name, layout in self.fields.items():
-            field = list(map(attrgetter(name), values))
-            if name not in self.omitted or field != [self.omitted[name]] * len(field):
-                columns[name] = layout.pack(field, verify=verify)
+        columns = {
+            name: layout.pack(list(map(attrgetter(name), values)), verify=verify)
+            for name, layout in self.fields.items()
+        }
         return ["records", columns]
 
     def unpack(self, column: Column, size: int) -> list[Any]:
         if column[0] != "records" or not column[1].keys() <= self.fields.keys():
             return super().unpack(column, size)
-        found = {name: [default] * size for name, default in self.omitted.items()}
-        found |= {name: self.fields[name].unpack(one, size) for name, one in column[1].items()}
+        found = {name: self.fields[name].unpack(one, size) for name, one in column[1].items()}
         if len(found) == len(self.fields):
             return self.make([found[name] for name in self.fields])
         # An older release has written them, so the new fields get their defaults.

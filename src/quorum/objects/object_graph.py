@@ -186,7 +186,7 @@ def _changed(value: object, copy: object) -> str:
 def _stands_for(value: object, copy: object) -> bool:
     """Return whether a copy may have another class, like the plain text for a `StrEnum`."""
     kind = type(copy)
-    if kind is MappingProxyType:  # how `catalog` reads a `Mapping`
+    if kind is MappingProxyType:  # a field's converter may make a `Mapping` read-only
         return type(value) is dict or isinstance(value, defaultdict)
     if kind in SCALARS and isinstance(value, kind):
         return isinstance(value, Enum) or value.__reduce_ex__(4)[0] is kind

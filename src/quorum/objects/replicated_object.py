@@ -34,13 +34,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from functools import cached_property, lru_cache, partial
 from math import inf
-from operator import attrgetter
 from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
 import cbor2
 
 from quorum.core.messages import Entries, Index
-from quorum.errors import ConfigError, MachineTooOld
+from quorum.errors import ConfigError, Denied, MachineTooOld
 from quorum.machine.code_identity import declared_release, identity_of, is_own
 from quorum.machine.command_code import CommandCode, UnreadableCall
 from quorum.machine.local_errors import raise_if_local
@@ -69,9 +68,12 @@ from quorum.objects.everyday_values import protect_defaultdicts
 from quorum.objects.failures import failure_of
 from quorum.objects.guarded import (
     ATTACHMENT,
+    WHILE_OPEN,
     Call,
     Guarded,
+    admitted,
     check_call,
+    is_open,
     run_as,
     split_credential,
     with_credential,
@@ -254,6 +256,16 @@ class Replicated(StateMachine, Generic[S]):
         arguments = write.command.bind(write.args, write.kwargs)
         call = self._call_of(found, write.caller, arguments, NOW, host)
         self.look(lambda _state: check_call(call))
+
+    def allow_while_open(self, write: Write, host: str = "") -> Write | None:
+        """Return a write that needs no read barrier, if the object checks nobody and allows it."""
+        if self.in_thread or not is_open(self.state):
+            return None
+        try:
+            self.check_write(write, host)
+        except Denied:  # this state may be out of date
+            return None
+        return Write(write.path, write.command, write.args, write.kwargs, WHILE_OPEN + write.caller)
 
     def holds(self, target: object) -> bool:
         """Return whether this is the object or one of its parts, now or before a snapshot."""
@@ -592,7 +604,8 @@ class Replicated(StateMachine, Generic[S]):
             self._changed.add(APPLICATION)
         method = getattr(part, found.attribute)
         if self.is_guarded:
-            method = partial(run_as, self._call_of(found, caller, arguments, at), method)
+            call = self._call_of(found, admitted(self.state, caller), arguments, at)
+            method = partial(run_as, call, method)
         # The command is a transaction by itself, but a decorator around it may raise, too.
         return in_transaction(method, **arguments)
 
@@ -619,7 +632,9 @@ def identity_of_object(state: object) -> int:
 
 def part_of(state: Any, path: Path) -> Any:
     """Return the object at this field path."""
-    return attrgetter(".".join(path))(state) if path else state
+    for name in path:
+        state = getattr(state, name)
+    return state
 
 
 def _is_guarded(state: object) -> bool:

@@ -32,7 +32,7 @@ from typing import (
 import attrs
 import cbor2
 
-from quorum.objects.cattrs_types import CONVERTER, Converter
+from quorum.objects.cattrs_types import CONVERTER
 from quorum.objects.custom_types import CUSTOM_TYPES
 from quorum.objects.former_fields import former_fields_of
 from quorum.objects.object_graph import field_names
@@ -92,15 +92,15 @@ class Schema:
     nodes: Sequence[Node]
 
     @classmethod
-    def of_type(cls, kind: Any, converter: Converter = CONVERTER) -> Schema:
+    def of_type(cls, kind: Any) -> Schema:
         """Describe the values of an annotation."""
-        builder = _Builder(converter)
+        builder = _Builder()
         return cls(builder.type(kind), builder.nodes)
 
     @classmethod
     def of_arguments(cls, signature: inspect.Signature, hints: Mapping[str, Any]) -> Schema:
         """Describe the arguments of a method as a record."""
-        builder, fields = _Builder(CONVERTER), {}
+        builder, fields = _Builder(), {}
         for name, parameter in signature.parameters.items():
             required = parameter.default is parameter.empty
             default = None if required else constant(parameter.default)
@@ -155,8 +155,7 @@ def _node_from_plain(kind: str, parts: Any, fields: Any, values: Any, *last: Any
 class _Builder:
     """Collects the nodes of a schema."""
 
-    def __init__(self, converter: Converter) -> None:
-        self._converter = converter
+    def __init__(self) -> None:
         self.nodes: list[Node] = []
         self._records: dict[Any, Type] = {}
 
@@ -185,7 +184,7 @@ class _Builder:
         if make_default is None:
             return Field(self.type(kind), None)
         with suppress(Exception):  # a factory may raise anything
-            plain = self._converter.get_unstructure_hook(kind)
+            plain = CONVERTER.get_unstructure_hook(kind)
             one, other = (cbor2.dumps(plain(make_default())) for _ in range(2))
             if one == other:
                 return Field(self.type(kind), one)

@@ -1,7 +1,7 @@
 """Keeps a new backup from replacing that of another cluster, which may be its data's last copy.
 
-A backup is a snapshot file, or a file of `catalog.cluster.backup_file`. An operator may save both
-kinds under one name, so this module reads the headers of both.
+A backup is a snapshot file. The registry of release 0.5 had a format of its own, and a nightly job
+may find such a file under its name, so this module reads the headers of both.
 """
 
 from __future__ import annotations

@@ -24,9 +24,9 @@ T = TypeVar("T")
 _OLD_STORE = b"catalog/4\n"
 """Begins the state of a registry of release 0.5, which was no replicated object."""
 OLD_REGISTRY = (
-    "is a backup of a registry of release 0.5, which this release cannot read; nothing was "
-    "restored. Restore it with 0.5, start this release beside that with an empty directory, and "
-    "copy the data with `catalog import-consul`; see the changelog"
+    "is a backup of a registry of release 0.5, which this release cannot read. Restore it with "
+    "0.5, start this release beside that with an empty directory, and copy the data with `catalog "
+    "import-consul`; see the changelog"
 )
 
 

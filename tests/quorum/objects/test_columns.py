@@ -20,11 +20,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
 
-from catalog.rpc.codec import arrived
 from quorum import ConfigError, MachineTooOld, command, register_type
 from quorum.objects.active_schema import ActiveSchema, encode_schemas
 from quorum.objects.column_format import plain_of
-from quorum.objects.columns import LEVELS_MAX, Columns, StoreColumns
+from quorum.objects.columns import LEVELS_MAX, Columns
 from quorum.objects.conversion import Form
 from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
 from quorum.objects.replicated_object import Replicated
@@ -151,7 +150,6 @@ def through(columns: Columns, value: Any) -> Any:
 
 
 COLUMNS = Columns(Jobs)
-SHARING = StoreColumns(tuple[Values, ...], is_immutable=True)
 
 
 @given(states)
@@ -176,21 +174,6 @@ def test_columns_are_read_as_rows_without_their_type(state):
     rows = plain_of(decoded(COLUMNS.pack(state)))
 
     assert cbor2.dumps(Form(Jobs).plain(state)) == cbor2.dumps(rows)
-
-
-@given(st.lists(values, max_size=8).map(lambda rows: tuple(rows * 2)))
-def test_immutable_values_are_shared_only_if_nothing_tells_them_apart(rows):
-    """The columns do not depend on what is shared."""
-    copy = through(SHARING, rows)
-
-    assert repr(rows) == repr(copy)
-    assert all(
-        one.sizes is other.sizes for one, other in zip(copy, copy[len(copy) // 2 :], strict=False)
-    )
-    assert cbor2.dumps(SHARING.pack(rows)) == cbor2.dumps(SHARING.pack(copy))
-    assert cbor2.dumps(Form(tuple[Values, ...]).plain(rows)) == cbor2.dumps(
-        plain_of(decoded(SHARING.pack(rows)))
-    )
 
 
 @given(states, values, st.sampled_from(list(attrs.fields_dict(Values))))
@@ -540,7 +523,7 @@ def test_keys_that_would_become_one_in_an_upgrade_are_refused():
 
 def test_a_reader_with_other_classes_reads_rows():
     """What is shared in an immutable type must not be shared in a mutable one."""
-    column = StoreColumns(tuple[tuple[int, ...], ...], is_immutable=True).pack(((1,), (1,)))
+    column = Columns(tuple[tuple[int, ...], ...]).pack(((1,), (1,)))
     records = Columns(list[Box[int]]).pack([box([1], 2)])
 
     one, other = Columns(list[Any]).unpack(decoded(column))
@@ -585,13 +568,3 @@ def test_a_record_in_the_field_of_a_generic_base_can_gain_a_field():
     assert old.state_digest() == new.state_digest()
     old.restore(new.snapshot())
     assert old.state.item.number == 1
-
-
-def test_the_rows_of_catalog_have_the_same_implied_types():
-    """They are read without the constructor, by other hooks."""
-
-    @attrs.frozen
-    class Row:
-        method: Final = HTTPMethod.GET
-
-    assert arrived(Row(), Row, "row").method is HTTPMethod.GET

@@ -158,3 +158,24 @@ def test_an_annotation_may_name_a_later_class(monkeypatch):
     machine = Replicated(module.Stock())
     machine.apply(log(encode(module.Stock.merge, module.Stock([pear]), plum)))
     assert [pear, plum] == machine.state.items
+
+
+def test_a_command_of_a_class_with_slots_can_call_the_one_that_it_overrides():
+    """To add the slots, attrs has replaced the class that `super()` was compiled for."""
+
+    @define
+    class Total:
+        value: int = 0
+
+        @command
+        def add(self, number: int) -> int:
+            self.value += number
+            return self.value
+
+    @define
+    class Doubled(Total):
+        @command
+        def add(self, number: int) -> int:
+            return super().add(2 * number)
+
+    assert 6 == Doubled().add(3)

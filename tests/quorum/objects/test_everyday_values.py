@@ -12,7 +12,6 @@ from zoneinfo import ZoneInfo
 import pytest
 from attrs import Factory, define
 
-from catalog.rpc.codec import REQUEST, dumps, loads
 from quorum import Replicated, command
 from quorum.batteries import Dict
 from quorum.machine.state_machine import succeeded
@@ -86,18 +85,6 @@ def test_a_value_is_an_argument_a_result_and_a_field(kind, value):
     machine.restore(machine.snapshot())
     assert behaviour(value) == behaviour(keep.client_result(succeeded(result)))
     assert behaviour(value) == behaviour(machine.state.kept[0])
-
-
-@values
-def test_a_value_arrives_in_a_request_to_a_registry(kind, value):
-    """The stricter converter of `catalog` accepts it too."""
-
-    @define
-    class Request:
-        one: kind
-
-    arrived = loads(dumps(Request(value), REQUEST), Request, validate=True)
-    assert behaviour(value) == behaviour(arrived.one)
 
 
 async def test_a_member_of_an_enum_stands_for_its_text_or_number(autojump_clock):
