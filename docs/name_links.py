@@ -24,7 +24,7 @@ PACKAGES = {
 MAIN_CLASSES = {
     "quorum": ("quorum.Replica", "quorum.Client", "quorum.Server"),
     "rumor": ("rumor.Agent",),
-    "catalog": ("catalog.Registry", "catalog.Catalog"),
+    "catalog": ("catalog.BaseCatalog", "catalog.Catalog"),
     "catalog_balancer": ("catalog_balancer.Balancer",),
 }
 """The pages name the methods of these classes without the class, as in `do`."""

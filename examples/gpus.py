@@ -10,8 +10,7 @@ from attrs import Factory, define, evolve, frozen
 
 import catalog
 import quorum
-from catalog import BaseRegistry, Holder, KeptTable, Refused
-from catalog.callers import READ, WRITE, Need, needs
+from catalog import READ, WRITE, BaseRegistry, Holder, KeptTable, Need, Refused, needs
 
 
 @frozen

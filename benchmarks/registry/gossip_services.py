@@ -27,8 +27,7 @@ import trio
 import rumor
 from benchmarks.gossip.membership import loopback
 from catalog import Agent, AgentConfig, Service, TtlCheck, open_catalog
-from catalog.node.gossip_services.view import Published
-from catalog.rpc.codec import dumps, loads
+from catalog.node.gossip_services.records import Published
 
 INSTANCES = 5
 TIMEOUT = 60.0
@@ -133,7 +132,7 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--quick", action="store_true")
     options = parser.parse_args(arguments)
     logging.disable()
-    loads(dumps(Published(service(0, 0))), Published, validate=True)  # the children share the codec
+    Published.decode(Published(service(0, 0)).encode())  # the children share the codec
     gc.freeze()
     size, seconds = (2, 0.1) if options.quick else (options.agents, options.seconds)
     rows = measure(size, options.rate, seconds)

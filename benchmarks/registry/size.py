@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from itertools import islice
 from random import Random
 from typing import Any
 
@@ -12,34 +13,39 @@ import trio
 import catalog
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
-from catalog import Client, Consistency, Node, Service, Status, Subscription, TtlCheck
-from catalog.cluster.backup_file import save
-from catalog.members import Info
-from catalog.extend import Delta
-from catalog.features.services.commands import RegisterNode, RegisterService
-from catalog.registry.services.values import CheckState, Instance
-from catalog.store.command import Applied, Command
-from catalog.registry.transactions import batches
-from catalog.store.write import Write
-from catalog.watch.multiplexer import Direct
-from catalog.watch.requests import WatchUpdate
-from catalog_agent.snapshots import restore
+from catalog import (
+    Client,
+    Consistency,
+    Instance,
+    Node,
+    Reply,
+    Service,
+    Status,
+    Subscription,
+    TtlCheck,
+    View,
+)
+from catalog.operator import AgentStatus
+from catalog.parts import CheckState, RegisterNode, RegisterService
+from catalog_agent.registry import AgentRegistry
+from catalog_agent.snapshots import restore, save
 
 PER_NODE = 100
 PER_SERVICE = 10
+PER_TRANSACTION = 100
 WRITERS = 16
 """Writes under way at a time while the registry is filled."""
 CATCH_UP_SECONDS_MAX = 120.0
 
 
-def nodes(count: int) -> Iterator[Command[Any]]:
+def nodes(count: int) -> Iterator[RegisterNode]:
     """Generate the nodes for this many instances."""
     for node in range(-(-count // PER_NODE)):
         address = f"10.{node // 62500}.{node // 250 % 250}.{node % 250 + 1}"
         yield RegisterNode(Node(f"node-{node}", address))
 
 
-def instances(count: int) -> Iterator[Command[Any]]:
+def instances(count: int) -> Iterator[RegisterService]:
     """Generate instances with one check each: 100 per node and 10 per service."""
     services = max(1, count // PER_SERVICE)
     for number in range(count):
@@ -56,31 +62,26 @@ def instances(count: int) -> Iterator[Command[Any]]:
         )
 
 
-async def fill(address: str, commands: Iterable[Command[Any]]) -> None:
-    """Write all these commands, several at a time."""
-    send, receive = trio.open_memory_channel[Command[Any]](0)
+async def fill(address: str, steps: Iterator[RegisterNode | RegisterService]) -> None:
+    """Write all these steps, in several transactions at a time."""
 
-    async def write(client: Client, commands: trio.MemoryReceiveChannel[Command[Any]]) -> None:
-        async for command in commands:
-            applied: Applied = await client.ask(Write(command))
-            assert applied.ok, applied.detail
+    async def write(client: Client) -> None:
+        while some := list(islice(steps, PER_TRANSACTION)):
+            await client.transact(some)
 
     async with catalog.connect(address) as client, trio.open_nursery() as nursery:
         for _ in range(WRITERS):
-            nursery.start_soon(write, client, receive)
-        async with send:
-            for command in commands:
-                await send.send(command)
+            nursery.start_soon(write, client)
 
 
 async def caught_up(registry: Registry) -> None:
     """Wait until all servers have applied what the leader has."""
     with trio.fail_after(CATCH_UP_SECONDS_MAX):
         async with catalog.connect(registry.leader.address) as client:
-            index = (await client.ask(Info())).applied_index or 0
+            index = (await client.call(AgentStatus.info)).applied_index or 0
         for server in registry.servers:
             async with catalog.connect(server.address) as client:
-                while ((await client.ask(Info())).applied_index or 0) < index:  # noqa: ASYNC110
+                while ((await client.call(AgentStatus.info)).applied_index or 0) < index:  # noqa: ASYNC110
                     await trio.sleep(0.05)
 
 
@@ -115,7 +116,7 @@ async def measure(registry: Registry, count: int, *, runs: int) -> dict[str, flo
     services = max(1, count // PER_SERVICE)
     begun = time.perf_counter()
     for operations in (nodes(count), instances(count)):
-        await fill(registry.leader.address, batches(operations))
+        await fill(registry.leader.address, operations)
     await caught_up(registry)
     result = {"fill_seconds": time.perf_counter() - begun}
     result["megabytes"] = max(server.memory() for server in registry.servers)
@@ -127,9 +128,9 @@ async def measure(registry: Registry, count: int, *, runs: int) -> dict[str, flo
     )
     inside = await registry.cluster.leader.hear("result")
     result |= {"inside_p50": inside["p50_ms"], "inside_p99": inside["p99_ms"]}
-    async with catalog.connect(registry.leader.address) as client:
+    async with catalog.connect(registry.leader.address, AgentRegistry) as client:
         begun = time.perf_counter()
-        data = b"".join([piece async for piece in save(client.ask)])
+        _, data = await save(client)
         result |= {"save_seconds": time.perf_counter() - begun, "snapshot_mb": len(data) / 1e6}
         begun = time.perf_counter()
         await restore(client, data)
@@ -156,10 +157,10 @@ async def cached(size: int, runs: int) -> float:
         Instance(node, Service("web", port=8080), checks[0], checks, 1, 1) for node in nodes
     )
 
-    async def answer(_request: object) -> Any:
-        return WatchUpdate(Delta.of_rows(Instance, 1, found), 0.0, "epoch")
+    async def answer(*_arguments: Any, **_options: Any) -> Reply[View]:
+        return Reply(View(1, "web", found), 1)
 
-    cache = Subscription("web", Direct(answer), random=Random()).without_task()
+    cache = Subscription("web", answer, Random()).without_task()
     await anext(cache)
     begun = time.perf_counter()
     for _ in range(runs):

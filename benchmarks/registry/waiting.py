@@ -17,10 +17,8 @@ from attrs import evolve
 import catalog
 from benchmarks.registry.cluster import Agent, Registry
 from benchmarks.registry.http import Browser, Request
-from catalog import Client, Service
-from catalog.features.kv.queries import Get
-from catalog.features.services.queries import Lookup
-from catalog.store.query import QueryRequest
+from catalog import Client, ReadOptions, Service
+from catalog.parts import Keys, Lookups
 
 PAUSE_SECONDS = 0.02
 """The pause between two changes, in which the blocking queries are sent again."""
@@ -56,7 +54,9 @@ async def wakes_of_keys(registry: Registry, runs: int) -> list[float]:
 
         async def wait() -> None:
             nonlocal index
-            index = (await reader.ask(Get("wake", after=index, wait=60.0))).index
+            index = (
+                await reader.query(ReadOptions(after=index, wait=60.0), Keys.get, "wake")
+            ).index
 
         return [await woken(change, wait) for _ in range(runs)]
 
@@ -97,7 +97,9 @@ async def wakes_of_services(registry: Registry, runs: int) -> list[float]:
 
         async def wait() -> None:
             nonlocal index
-            index = (await reader.ask(Lookup("web", after=index, wait=60.0))).index
+            index = (
+                await reader.call(Lookups.lookup, "web", ReadOptions(after=index, wait=60.0))
+            ).index
 
         taken = [await woken(change, wait) for _ in range(runs)]
         await writer.deregister(WEB.id)
@@ -143,12 +145,15 @@ async def sleepers(
 
         async def sleep(client: Client, number: int) -> None:
             nonlocal woken, asleep
-            read: QueryRequest[object] = (
-                Get(f"idle/{number}") if number % 2 else Lookup(f"idle-{number}")
-            )
-            reply = await client.ask(read)
+
+            async def read(options: ReadOptions) -> int:
+                if number % 2:
+                    return (await client.query(options, Keys.get, f"idle/{number}")).index
+                return (await client.call(Lookups.lookup, f"idle-{number}", options)).index
+
+            index = await read(ReadOptions())
             asleep += 1
-            await client.ask(evolve(read, after=reply.index, wait=600.0))
+            await read(ReadOptions(after=index))
             woken += 1
 
         for start in range(0, count, CALLS_PER_CONNECTION):

@@ -28,8 +28,14 @@ from catalog_agent.demo.datacenter import Datacenter, start_datacenters
 from catalog_agent.demo.processes import Supervisor
 from catalog_agent.demo.relay import Link, Relay
 from catalog_agent.demo.scene import Scene
-from catalog_agent.features.queries import Failover, PreparedQuery, QueryService, SetQuery
-from catalog_agent.features.queries.requests import ExecuteQuery
+from catalog_agent.features.queries import (
+    Failover,
+    PreparedQuery,
+    Queries,
+    QueryExecution,
+    QueryService,
+)
+from catalog_agent.registry import AgentRegistry
 from quorum.bench.show import Progress
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
@@ -124,8 +130,8 @@ async def failover(here: Datacenter, there: Datacenter, runs: int) -> Rows:
         await place.offer(1)
         await place.wait_offered()
     service = QueryService("words", Failover(datacenters=[there.name]))
-    async with catalog.connect(here.address) as client:
-        await client.do(SetQuery(PreparedQuery(str(uuid4()), service, "words")))
+    async with catalog.connect(here.address, AgentRegistry) as client:
+        await client.do(Queries.set, PreparedQuery(str(uuid4()), service, "words"))
     gone, back = [], []
     for _ in range(runs):
         here.kill_providers()
@@ -155,7 +161,7 @@ async def until_given(asked: Datacenter, owner: Datacenter) -> float:
     began = trio.current_time()
     async with catalog.connect(asked.address) as client:
         while trio.current_time() < began + START_SECONDS:
-            found = (await client.ask(ExecuteQuery("words"))).value
+            found = (await client.call(QueryExecution.execute, "words")).value
             if found and {one.service.id for one in found.instances} == owner.offers:
                 return trio.current_time() - began
             await trio.sleep(LOOK_SECONDS)

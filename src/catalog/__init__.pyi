@@ -8,6 +8,11 @@ from catalog.agent import Agent as Agent
 from catalog.api import Catalog as Catalog
 from catalog.api import Client as Client
 from catalog.api import connect as connect
+from catalog.callers import READ as READ
+from catalog.callers import WRITE as WRITE
+from catalog.callers import Caller as Caller
+from catalog.callers import Need as Need
+from catalog.callers import needs as needs
 from catalog.client.base import BaseCatalog as BaseCatalog
 from catalog.client.keep import KeptRow as KeptRow
 from catalog.client.locks import Held as Held
@@ -39,11 +44,6 @@ from catalog.errors import StartError as StartError
 from catalog.errors import TokenNotFound as TokenNotFound
 from catalog.errors import Unavailable as Unavailable
 from catalog.members import Member as Member
-from catalog.callers import READ as READ
-from catalog.callers import WRITE as WRITE
-from catalog.callers import Caller as Caller
-from catalog.callers import Need as Need
-from catalog.callers import needs as needs
 from catalog.node.replicated import open_replica as open_replica
 from catalog.node.running import RunningNode as RunningNode
 from catalog.node.server import RunningServer as RunningServer

@@ -63,6 +63,11 @@ class Agent(Catalog):
 
     raft = server
 
+    @property
+    def knows_all_members(self) -> bool:
+        """True for a server after its first minute, in which `members` may lack living ones."""
+        return self.node.server is not None and self.node.server.knows_all_members
+
     async def is_ready(self) -> bool:
         """Return whether this agent does its part; answer a readiness probe with this.
 

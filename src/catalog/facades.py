@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from functools import wraps
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import quorum
 from catalog.agent import Agent, LeaderWork
+from catalog.api import Catalog
 from catalog.client.keep import KeptRow
 from catalog.client.locks import Held, Lease, LiveSession
 from catalog.client.subscriptions import BaseSubscription
@@ -22,6 +23,12 @@ from quorumkit.bridge.user_functions import Adapt, adapted
 L = TypeVar("L", bound=Lease)
 T = TypeVar("T")
 V = TypeVar("V")
+if TYPE_CHECKING:  # with the default, users can write `Catalog` without an argument
+    import typing_extensions
+
+    R_co = typing_extensions.TypeVar("R_co", bound=Catalog, default=Catalog, covariant=True)
+else:
+    R_co = TypeVar("R_co", bound=Catalog, covariant=True)
 
 LAPSED: Final = "the session was closed, or not renewed within its TTL: others may hold its keys"
 
@@ -120,6 +127,11 @@ class AgentFacade:
     def address_wan(self) -> str | None:
         """`host:port` at which servers of other data centres reach this one; `None`: nowhere."""
         return self.inner.address_wan
+
+    @property
+    def knows_all_members(self) -> bool:
+        """True for a server after its first minute, in which `members` may lack living ones."""
+        return self.inner.knows_all_members
 
 
 def adapt_argument(facade: Callable[[Portal, Agent], object], argument: Any, adapt: Adapt) -> Any:

@@ -323,3 +323,12 @@ async def test_an_old_server_ends_when_it_hears_of_a_recovery(tmp_path):
         with pytest.raises(catalog.AgentFailed, match="was recovered"):
             async with catalog.open_replica(evolve(old, join=[new.bind]), Counter()):
                 raise AssertionError("the block has begun")
+
+
+async def test_a_server_outside_loopback_needs_a_secret():
+    """It is refused before it opens its port, as a registry is."""
+    config = catalog.AgentConfig("ann", server=True, bootstrap_expect=1, bind="10.0.0.1:8300")
+
+    with pytest.raises(catalog.ConfigError, match="QUORUM_INSECURE"):
+        async with catalog.open_replica(config, Counter()):
+            pass

@@ -1,4 +1,4 @@
-"""An application that was written for quorumkit 0.4; `test_rolling_upgrade` runs it with both.
+"""The application of `test_rolling_upgrade`. Its class also runs with quorumkit 0.5.
 
     python application.py class|registry NAME SERVERS
 
@@ -17,7 +17,7 @@ from itertools import count
 from typing import Any
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
 import catalog
 import quorum
@@ -107,35 +107,17 @@ async def open_class(name: str, servers: dict[str, str]):
 # The registry
 
 
-@frozen
-class Sale:
-    number: str
-    item: str
+@define
+class ShopRegistry(catalog.Registry):
+    sold: list[str] = field(factory=list)
 
+    @quorum.command
+    def sell(self, item: str) -> int:
+        self.sold.append(item)
+        return len(self.sold)
 
-SALES = catalog.Table("sales", Sale, key="number", indexes={"item": lambda sale: sale.item})
-
-
-@frozen
-class Sell(catalog.Command[int]):
-    item: str
-
-    def apply(self, db):
-        number = len(db[SALES].all()) + 1
-        db[SALES].put(Sale(f"{number:08}", self.item))
-        return number
-
-
-@frozen
-class Sales(catalog.Query[tuple[str, ...]]):
-    after_number: str = ""
-
-    def run(self, db):
-        sales = sorted((sale.number, sale.item) for sale in db[SALES].all())
-        return tuple(item for number, item in sales if number > self.after_number)
-
-
-SHOP = catalog.Feature("shop", [SALES], [Sell], [Sales])
+    def sales(self) -> list[str]:
+        return list(self.sold)
 
 
 class RegistryUser:
@@ -149,7 +131,7 @@ class RegistryUser:
         self.registry, self.raft = registry, getattr(registry, "server", None)
 
     async def sell(self, item: str) -> int:
-        return int(await self.registry.do(Sell(item)))
+        return int(await self.registry.do(ShopRegistry.sell, item))
 
     async def set_price(self, item: str) -> None:
         """A second application of this command would raise `Refused`."""
@@ -169,7 +151,7 @@ class RegistryUser:
         keys = set(await self.registry.keys("prices/"))
         shops = await self.registry.lookup("shop", healthy=False)
         return {
-            "sold": await self.registry.read(Sales()),
+            "sold": await self.registry.read(ShopRegistry.sales),
             "without_price": [item for item in priced if f"prices/{item}" not in keys],
             "services": sorted(one.service.id for one in shops.instances),
         }
@@ -179,7 +161,7 @@ class RegistryUser:
 async def open_registry(name: str, servers: dict[str, str]):
     addresses = list(servers.values())
     if name.endswith("client"):
-        async with catalog.connect(addresses, wait=True, hold=60) as client:
+        async with catalog.connect(addresses, ShopRegistry, wait=True, hold=60) as client:
             yield RegistryUser(client)
         return
     is_first_start = not await trio.Path(name).exists()
@@ -194,7 +176,7 @@ async def open_registry(name: str, servers: dict[str, str]):
         raft=RAFT,
         gossip=GOSSIP,
     )
-    async with catalog.open_catalog(config, SHOP) as agent:
+    async with catalog.open_catalog(config, ShopRegistry()) as agent:
         if is_first_start:  # later, the agent must find the service in its directory
             with suppress(catalog.Unavailable, catalog.Indeterminate):  # the agent repeats it
                 await agent.register(catalog.Service("shop", id=name, port=80), keep=True)

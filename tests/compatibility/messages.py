@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from catalog.features.kv.queries import Get
-from catalog.registry.keys.values import KeyValue
-from catalog.rpc import frames
-from catalog.rpc.codec import dumps
-from catalog.store.query import Reply
+from catalog.operator import AgentStatus
+from catalog.port import channel
+from catalog.port.codec import encode_call
+from catalog.port.handshake import Hello
+from catalog.port.offers import call_of
 from quorum.core import messages as raft
 from quorum.net import wire
 from quorum.net.framing import FrameReader, frame
@@ -76,14 +76,14 @@ CLIENT = [
     [2, "Unavailable", "no leader"],
 ]
 
+READY = call_of(AgentStatus.ready, ("s1",), {}, "token", "dc2")
 CATALOG = [
-    frames.Hello(frames.VERSIONS, "blue", "s1", "5d41402abc4b2a76"),
-    frames.RequestFrame(1, "Get", True, dumps(Get("key")), accepts_partial=True),
-    frames.Partial(1, b"part"),
-    frames.Result(1, dumps(Reply(KeyValue("key", b"value"), 2), Get.RESULT)),
-    frames.Failure(2, "no-leader", "nobody leads"),
-    frames.Cancel(3),
-    frames.Ping(4),
+    Hello("blue", "s1", "5d41402abc4b2a76", "registry", "dc2").to_frame(),
+    channel.Frame(channel.CALL, 1, READY.offer.name, encode_call(READY)),
+    channel.Frame(channel.RESULT, 1, body=b"\x60"),
+    channel.Frame(channel.FAILURE, 2, "no-leader", b"nobody leads"),
+    channel.Frame(channel.CANCEL, 3),
+    channel.Frame(channel.PING, 4),
 ]
 
 GOSSIP_WIRE = Wire("blue", "b")
@@ -141,7 +141,7 @@ WIRE = {
         CLIENT, lambda fields: protocol.pack(*fields), lambda data: protocol.unpack(body_of(data))
     ),
     "catalog": Samples(
-        CATALOG, frames.encode, lambda data: frames.decode(data[frames.LENGTH_BYTES :])
+        CATALOG, channel.Frame.to_bytes, lambda data: channel.decode(data[channel.LENGTH_BYTES :])
     ),
     "gossip-datagrams": Samples(
         DATAGRAMS,

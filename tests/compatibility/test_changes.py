@@ -1,4 +1,4 @@
-"""Additions to a class and to a feature, with old clients. `test_edits.py` has all other edits."""
+"""Additions to a class and to a registry, with old clients. `test_edits.py` has all other edits."""
 
 # No `from __future__ import annotations`: the annotations name classes that are arguments here.
 
@@ -16,8 +16,9 @@ import trio
 
 import catalog
 import quorum
-from catalog.operator import TransferLeadership
+from catalog.operator import Operator
 from catalog.testing import open_cluster
+from quorum.batteries import Table
 from quorum.objects.commands import command_of
 from quorumkit.nursery import background_tasks
 from tests.quorum.calls.test_releases import Cluster
@@ -140,7 +141,7 @@ class Classes:
         return list(command_of(self._old.all).decode_result(cbor2.dumps(answer)))
 
 
-class Features:
+class Registries:
     """Three servers of `catalog` that keep rows in a table, and a client of the old release."""
 
     def __init__(self, cluster: Any, old: Any) -> None:
@@ -148,29 +149,27 @@ class Features:
         self._releases = dict.fromkeys(NAMES, old)
 
     @staticmethod
-    def release(row: Any, key: str = "name") -> catalog.Feature:
-        table = catalog.Table("rows", row, key)
+    def release(row: Any) -> Any:
+        @attrs.define
+        class Rows(catalog.BaseRegistry):
+            rows: Table[str, row] = attrs.Factory(Table)
 
-        @attrs.frozen
-        class Add(catalog.Command[row]):
-            one: row
+            @quorum.command
+            def add(self, one: row) -> row:
+                self.rows.put(one.name, one)  # type: ignore[attr-defined]
+                return one
 
-            def apply(self, db):
-                return db[table].put(self.one)
+            def all(self) -> list[row]:
+                return list(self.rows.scan().values())
 
-        @attrs.frozen
-        class All(catalog.Query[tuple[row, ...]]):
-            def run(self, db):
-                return db[table].all()
-
-        return catalog.Feature("rows", [table], [Add], [All])
+        return Rows
 
     @classmethod
     @asynccontextmanager
     async def open(cls, row: Any):
-        feature = cls.release(row)
-        async with open_cluster(feature) as cluster:
-            yield cls(cluster, feature)
+        release = cls.release(row)
+        async with open_cluster(release) as cluster:
+            yield cls(cluster, release)
 
     async def start(self, name: str, row: Any) -> None:
         self._releases[name] = self.release(row)
@@ -178,26 +177,25 @@ class Features:
         await self._cluster.start(name, self._releases[name])
 
     def server(self, name: str) -> Any:
-        return next(one.raft for one in self._cluster.servers if one.node.name == name)
+        return self._cluster.nodes[name].raft
 
     async def add(self, name: str, row: Any) -> None:
         node = self._cluster.nodes[name]
         if (await self._cluster.leader()).name != name:  # the harder case: nobody else checks it
-            await node.ask(TransferLeadership(name))
-        await node.do(self._releases[name].commands[0](row))
+            await node.call(Operator.transfer_leadership, name)
+        await node.do(self._releases[name].add, row)
 
     async def rows(self, name: str) -> list[Any]:
-        return list(await self._cluster.nodes[name].read(self._releases[name].queries[0]()))
+        return list(await self._cluster.nodes[name].read(self._releases[name].all))
 
     async def rows_at_an_old_client(self) -> list[Any]:
         client = self._cluster.nodes["c1"]
-        async with client.subscribe(self._old.tables[0]) as copy:
-            await anext(copy)
-            assert list(copy.view) == list(await client.read(self._old.queries[0]()))
-            return list(copy.view)
+        rows = await anext(client.watch(self._old.all))
+        assert rows == await client.read(self._old.all)
+        return list(rows)
 
 
-both = pytest.mark.parametrize("package", [Classes, Features], ids=["quorum", "catalog"])
+both = pytest.mark.parametrize("package", [Classes, Registries], ids=["quorum", "catalog"])
 
 
 async def roll_out(servers: Any, row: Any, *names: str) -> None:
@@ -220,7 +218,7 @@ async def test_an_addition_works_once_all_servers_have_it(autojump_clock, caplog
     async with package.open(old) as servers:
         await servers.add("s2", old(name="a"))
         await roll_out(servers, new, "s1")
-        with pytest.raises((ValueError, catalog.Refused), match="once all servers run this"):
+        with pytest.raises(ValueError, match="once all servers run this"):
             await servers.add("s1", added)
         await servers.add("s1", kept)
         assert ["a", "b"] == names_of(await servers.rows("s2"))
@@ -239,18 +237,3 @@ async def test_an_addition_works_once_all_servers_have_it(autojump_clock, caplog
         for name in NAMES:
             assert [kept, added] == (await servers.rows(name))[1:]
         assert ["a", "b", "c"] == names_of(await servers.rows_at_an_old_client())
-
-
-async def test_a_table_keeps_its_key(autojump_clock):
-    """Under another key, rows would replace each other."""
-    row = attrs_row(host=(str, ""))
-
-    async def upgrade() -> None:
-        async with open_cluster(Features.release(row), servers=1, clients=0) as cluster:
-            await trio.sleep(1)
-            await cluster.crash("s1")
-            await cluster.start("s1", Features.release(row, key="host"))
-            await trio.sleep(5)
-
-    with pytest.raises((catalog.AgentFailed, catalog.StartError), match="stored by the key 'name'"):
-        await upgrade()

@@ -1,4 +1,4 @@
-"""The table of `docs/raft/changing-your-class.md`, for a class and for a feature.
+"""The table of `docs/raft/changing-your-class.md`, for a class and for a registry.
 
 Each edit is made after a clean stop, after a kill, and in a rollout under writes, and is rolled
 back. Either the rows stay as they were acknowledged, or the server names what it would lose.
@@ -19,7 +19,6 @@ import cbor2
 import pytest
 import trio
 
-from catalog.rpc.codec import REQUEST, dumps, loads, loads_answer
 from quorum import (
     ConfigError,
     MachineTooOld,
@@ -32,7 +31,7 @@ from quorum import (
     former_fields,
 )
 from quorum.objects.commands import command_of
-from tests.compatibility.edited_servers import InClass, InFeature, Release, Servers
+from tests.compatibility.edited_servers import InClass, InRegistry, Release, Servers
 from tests.compatibility.test_changes import attrs_row, dataclass_row, model_row
 from tests.quorum.objects.test_replicated_object import log
 
@@ -151,12 +150,12 @@ EDITS = {
     "remove an unused command": Edit(BASE._replace(has_clear=True), BASE, P, P),
     "rename a command": Edit(BASE, BASE._replace(add="store"), P, P, from_log="'add'"),
     "rename only its method": Edit(BASE, BASE._replace(add="store", logged_as="add"), P, P),
-    "add a part or a feature": Edit(BASE, BASE._replace(has_archive=True), P, P),
-    "remove an empty part or feature": Edit(BASE._replace(has_archive=True), BASE, P, P),
+    "add a part": Edit(BASE, BASE._replace(has_archive=True), P, P),
+    "remove an empty part": Edit(BASE._replace(has_archive=True), BASE, P, P),
 }
 
 edits = pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
-both = pytest.mark.parametrize("kind", [InClass, InFeature], ids=["class", "feature"])
+both = pytest.mark.parametrize("kind", [InClass, InRegistry], ids=["class", "registry"])
 
 
 async def write(servers: Servers, at: str, release: Release, name: str, fields: Any) -> None:
@@ -196,7 +195,6 @@ async def test_after_a_clean_stop(nursery, autojump_clock, kind, edit):
 
 
 DROPPED_FIELDS = ["drop a used field", "drop a required field"]
-DROPS = {InClass: DROPPED_FIELDS, InFeature: [*DROPPED_FIELDS, "remove an empty part or feature"]}
 """The edits whose state cannot be compared with the former one, so nothing proves their replay."""
 
 
@@ -205,7 +203,7 @@ DROPS = {InClass: DROPPED_FIELDS, InFeature: [*DROPPED_FIELDS, "remove an empty 
 async def test_after_a_kill(nursery, autojump_clock, kind, name):
     """The new release reads the log of the old one."""
     servers, edit = Servers(nursery, kind, "a"), EDITS[name]
-    refusal = "old code must run once" if name in DROPS[kind] else edit.from_log
+    refusal = "old code must run once" if name in DROPPED_FIELDS else edit.from_log
     if not refusal and isinstance(edit.then, str):  # the error quotes no argument of a call
         refusal = re.sub(r"` = [^,]*", r"` = \\.\\.\\.", edit.then)
     await restart_with_edit(servers, edit, servers.kill, refusal or edit.then)
@@ -351,7 +349,7 @@ async def test_an_edited_command_ends_a_rollout(nursery, autojump_clock, kind, p
         ),
         (BASE._replace(has_archive=True, uses_archive=True), {}, "archive"),
     ],
-    ids=["a field", "a part or a feature"],
+    ids=["a field", "a part"],
 )
 async def test_a_rollback_names_what_needs_the_new_release(
     nursery, autojump_clock, kind, new, fields, refusal
@@ -434,7 +432,7 @@ def test_a_declaration_that_names_no_field_is_refused():
 
 
 def test_a_client_can_write_back_a_member_that_it_does_not_know():
-    """It has read the value from a newer release, in a class and in a feature."""
+    """It has read the value from a newer release."""
 
     def keep(kind: Any) -> Any:
         def keep(self, one: kind) -> kind: ...
@@ -446,6 +444,3 @@ def test_a_client_can_write_back_a_member_that_it_does_not_know():
     read = client.client_result(cbor2.dumps(server.plain_result(newer)))
     _, plain, schema = cbor2.loads(client.encode_request((), [read], {}))
     assert {"one": newer} == server.client_arguments(plain, schema)
-
-    read = loads_answer(dumps(newer), TWO.row)
-    assert newer == loads(dumps(read, REQUEST), THREE.row, validate=True)

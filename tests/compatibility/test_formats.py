@@ -84,22 +84,22 @@ async def test_a_later_backup_is_refused(release):
 
 
 @pytest.mark.parametrize(
-    ("name", "old", "new", "refusal"),
+    ("agent", "name", "old", "new", "refusal"),
     [
-        ("bootstrap.json", b'"format": 3', b'"format": 99', LATER),
-        ("keyring.json", b'"format": 3', b'"format": 99', LATER),
-        ("registrations", b" 2\n", b" 99\n", LATER),
-        ("keyring.json", b'"format": 3,', b"", EARLIER),
+        ("s1", "bootstrap.json", b'"format": 3', b'"format": 99', LATER),
+        ("c1", "keyring.json", b'"format": 3', b'"format": 99', LATER),
+        ("c1", "registrations", b" 2\n", b" 99\n", LATER),
+        ("c1", "keyring.json", b'"format": 3,', b"", EARLIER),
     ],
 )
-async def test_an_agent_refuses_the_file(release, name, old, new, refusal):
+async def test_an_agent_refuses_the_file(release, agent, name, old, new, refusal):
     """It does not advise deleting the file."""
-    directory = release / "catalog-s1"
+    directory = release / f"catalog-{agent}"
     replace_bytes(directory / name, old, new)
-    before = files_in(directory)
+    before, more = files_in(directory), {"join": ["127.0.0.1:1"]} if agent == "c1" else {}
 
     with pytest.raises(catalog.StartError, match=refusal):
-        async with catalog.open_catalog(settings_of(release, "s1")):
+        async with catalog.open_catalog(settings_of(release, agent, **more)):
             pass
     assert before == files_in(directory)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 from attrs import evolve
@@ -9,26 +11,23 @@ from attrs import evolve
 import quorum
 import rumor
 from catalog import NoServers
-from catalog.cluster.operator import TransferLeadership
-from catalog.features.kv.queries import Get
-from catalog.rpc import channel as rpc_channel
-from catalog.rpc import frames
-from catalog.port.connections import open_connections
+from catalog.operator import Operator
+from catalog.port import handshake
+from catalog.port.connections import Connections
 from catalog.port.serving import Serving
 from quorum.net import connection, identities, wire
 from quorum.remote import protocol, service
 from quorum.remote.core import connection as client_connection
+from quorumkit.nursery import background_tasks
 from quorumkit.versions import Versions
 from rumor.trio import opening
 from rumor.trio.memory import MemoryNetwork
 from rumor.wire import codec
 from tests.catalog.conftest import Agents
-from tests.catalog.rpc.test_connections import Handler
-from tests.catalog.standard import REQUESTS
+from tests.catalog.port.desk import Desk, serve
 from tests.quorum.remote.test_client import App, Servers
 
 ADDITIONS = b"\xff\x00a field of a later release".ljust(255)
-PATIENCE = 40.0
 
 
 def next_release(ours: int) -> Versions:
@@ -133,14 +132,17 @@ async def test_a_client_refuses_a_server_whose_greeting_is_incomplete(nursery, m
 # --- catalog ------------------------------------------------------------------------------------
 
 
-def upgrade_agent(monkeypatch, name: str, versions: Versions) -> None:
-    def encode(frame):
-        if isinstance(frame, frames.Hello) and frame.name == name:
-            last_fields = f"{frame.cluster_id}\0{ADDITIONS.hex():.254}"
-            frame = evolve(frame, versions=versions, cluster_id=last_fields)
-        return frames.encode(frame)
+TO_FRAME = handshake.Hello.to_frame
 
-    monkeypatch.setattr(rpc_channel, "encode", encode)
+
+def upgrade_agent(monkeypatch, name: str, versions: Versions) -> None:
+    def to_frame(hello):
+        if hello.name != name:
+            return TO_FRAME(hello)
+        frame = TO_FRAME(evolve(hello, versions=versions))
+        return frame._replace(body=frame.body + b"\0" + ADDITIONS)
+
+    monkeypatch.setattr(handshake.Hello, "to_frame", to_frame)
 
 
 @pytest.mark.long
@@ -148,10 +150,10 @@ def upgrade_agent(monkeypatch, name: str, versions: Versions) -> None:
 async def test_a_catalog_server_of_the_next_release_calls_and_answers(
     nursery, tmp_path, monkeypatch, leader
 ):
-    """Requests are forwarded to it and from it."""
-    upgrade_agent(monkeypatch, "s1", next_release(frames.VERSIONS.newest))
+    """It is called, and calls the others."""
+    upgrade_agent(monkeypatch, "s1", next_release(handshake.VERSIONS.newest))
     servers = await Agents(nursery, tmp_path).start_three()
-    await servers["s3"].ask(TransferLeadership(leader))
+    await servers["s3"].call(Operator.transfer_leadership, leader)
     for name, server in servers.items():
         await server.put(name, b"here")
     for server in servers.values():
@@ -161,14 +163,16 @@ async def test_a_catalog_server_of_the_next_release_calls_and_answers(
 @pytest.mark.parametrize("newer", ["caller", "callee"])
 async def test_an_agent_calls_the_next_release_only(nursery, monkeypatch, newer):
     """Either end may be the newer one, and the caller learns the reason of a refusal."""
-    ours = frames.VERSIONS.newest
+    ours = handshake.VERSIONS.newest
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    nursery.start_soon(Serving(cluster="c", name="callee").run, listener, Handler(), REQUESTS)
+    serving = Serving(handshake.Handshake("c", "callee"))
+    nursery.start_soon(trio.serve_listeners, partial(serve, serving, Desk()), [listener])
 
     async def call(versions):
         upgrade_agent(monkeypatch, newer, versions)
-        async with open_connections(cluster="c", name="caller") as connections:
-            await connections.call(listener.socket.getsockname(), Get("k"), timeout=PATIENCE)
+        async with background_tasks() as tasks:
+            connections = Connections(tasks, handshake.Handshake("c", "caller"))
+            await connections.call(listener.socket.getsockname(), Desk.get, "k")
 
     await call(next_release(ours))
     with pytest.raises(NoServers, match=refusal(ours)):

@@ -1,6 +1,7 @@
 """A cluster of the real quorumkit 0.5.0 is upgraded, with one clean stop of all servers.
 
-It is then restarted server by server under writes, which is how later releases will be upgraded.
+It is then restarted server by server under writes, which is how later releases will be upgraded. A
+registry of 0.5 cannot be upgraded in place, so a new one has only that second step.
 
 Each server and client is a process of `application.py`. The old ones import the library as it was
 released, which is taken from the history of this repository.
@@ -198,16 +199,17 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 def test_a_cluster_of_the_previous_release_is_upgraded(cluster, old):
     """No acknowledged write is lost or doubled. A server that is upgraded alone is refused."""
     everybody = [*SERVERS, *(["agent"] if cluster.kind == "registry" else []), *CLIENTS]
-    for name in everybody:
-        cluster.start(name, old)
-    cluster.order(SERVERS, "become_ready")
-    cluster.wait_for_writes()
+    if cluster.kind == "class":
+        for name in everybody:
+            cluster.start(name, old)
+        cluster.order(SERVERS, "become_ready")
+        cluster.wait_for_writes()
 
-    cluster.stop("ann")
-    cluster.start("ann", NEW)
-    cluster.wait_for_log("ann", "speaks version 7 of the Raft protocol")
-    for name in reversed(everybody):
-        cluster.stop(name)
+        cluster.stop("ann")
+        cluster.start("ann", NEW)
+        cluster.wait_for_log("ann", "speaks version 7 of the Raft protocol")
+        for name in reversed(everybody):
+            cluster.stop(name)
     for name in everybody:
         cluster.start(name, NEW)
     cluster.order(SERVERS, "become_ready")

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import shutil
 from typing import get_args
 
 import pytest
 import trio
+from attrs import evolve
 
 import catalog
 import quorum
 import rumor.snapshot
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
-from catalog.port.frames import Frame
+from catalog.port.channel import PING
 from quorum import MachineFailed
 from quorum.batteries import Schedules, every
 from quorum.cli.app import main
@@ -20,6 +22,7 @@ from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
 from tests.compatibility.conftest import unpacked
+from tests.compatibility.test_formats import files_in
 from tests.compatibility.write_samples import (
     SECOND_KEY,
     SHOPS,
@@ -45,7 +48,7 @@ def test_each_kind_of_message_has_a_sample():
     gossip = [*datagrams, *messages.ITEMS, *messages.REQUESTS, *messages.REPLIES]
 
     assert set(get_args(Message)) == set(map(type, messages.RAFT))
-    assert set(get_args(Frame)) == set(map(type, messages.CATALOG))
+    assert set(range(PING + 1)) == {frame.kind for frame in messages.CATALOG}
     assert set(KINDS) == set(map(type, [*gossip, *messages.PUSH.records]))
 
 
@@ -84,19 +87,30 @@ async def test_schedules_of_0_5_continue(tmp_path, name):
         assert 2 < (await schedules.read(Schedules.jobs))["invoices"].successes
 
 
+async def test_a_server_of_0_5_is_refused_with_the_way_to_move_in(tmp_path):
+    """Its registry was no replicated class. Its files stay as they are."""
+    release = unpacked("0.5", tmp_path)
+    before = files_in(release)
+
+    with pytest.raises(catalog.StartError, match=r"release 0\.5.*catalog import-consul"):
+        async with catalog.open_catalog(settings_of(release, "s1")):
+            pass
+    assert before == files_in(release)
+
+
 @pytest.mark.long
 async def test_agents_continue_from_their_data_directories(release):
-    """Keys, locks and services are there, and the agents still own their services."""
-    async with catalog.open_catalog(settings_of(release, "s1")) as server:
+    """In a new cluster, a client agent keeps its directory, and a server its registrations."""
+    fresh = settings_of(release / "new", "s1")
+    (release / "new" / "catalog-s1").mkdir(parents=True)
+    shutil.copy(release / "catalog-s1" / "registrations", release / "new" / "catalog-s1")
+    async with catalog.open_catalog(evolve(fresh, cluster="new")) as server:
         await server.wait_leader()
-        found = {key: await server.get(key) for key in ("before", "after", "lock")}
-        values = {key: (one.value, bool(one.session)) for key, one in found.items() if one}
-        assert {
-            "before": (b"in the snapshot", False),
-            "after": (b"in the journal", False),
-            "lock": (b"", True),
-        } == values
-        async with catalog.open_catalog(settings_of(release, "c1", join=[server.address])) as agent:
+        moved = settings_of(release, "c1", cluster="new", join=[server.address])
+        async with catalog.open_catalog(moved) as agent:
+            with trio.fail_after(60):
+                while not {"web", "db"} <= (await agent.services()).keys():  # noqa: ASYNC110
+                    await trio.sleep(0.05)
             assert ("v1",) == (await agent.services())["web"]
             await agent.deregister("web")
             await server.deregister("db")

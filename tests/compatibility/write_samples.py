@@ -19,7 +19,7 @@ from attrs import define, field
 import catalog
 import quorum
 import rumor
-from catalog.members import ChangeKeyring, KeyAction
+from catalog.operator import KeyAction, Membership
 from quorum.batteries import Dict
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.messages import WIRE
@@ -98,7 +98,7 @@ async def write_catalog(folder: Path) -> None:
             await server.server.take_snapshot()
             await client.put("after", b"in the journal")
             await server.register(catalog.Service("db", port=5432), keep=True)
-            await server.ask(ChangeKeyring(KeyAction.INSTALL, SECOND_KEY))
+            await server.call(Membership.change_keys, KeyAction.INSTALL, SECOND_KEY)
 
 
 async def write_gossip(folder: Path) -> None:

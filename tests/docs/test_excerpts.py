@@ -16,7 +16,7 @@ import trio
 
 import catalog
 import rumor
-from catalog.features import kv
+from catalog import parts
 from catalog.registry.access.rules import parse_rules
 from rumor.testing import MemoryNetwork
 
@@ -27,7 +27,9 @@ TEXT = (DOCS / "registries" / "gossip.md").read_text() + (
 EXCERPTS = dict(re.findall(r"<!-- excerpt: (\w+) -->\n```python\n(.*?)```", TEXT, re.DOTALL))
 # The gossip runs under trio here, for its virtual time. Only asyncio has to await this call.
 EXCERPTS["records"] = EXCERPTS["records"].replace("await bob.records", "bob.records")
-PUBLIC = {name: getattr(module, name) for module in (rumor, catalog, kv) for name in module.__all__}
+PUBLIC = {
+    name: getattr(module, name) for module in (parts, rumor, catalog) for name in module.__all__
+}
 
 
 async def run(excerpt: str, variables: dict[str, Any]) -> None:

@@ -83,6 +83,17 @@ def test_the_pages_that_the_library_names_exist():
     ]
 
 
+def test_the_tests_and_files_that_the_pages_name_exist():
+    """These are the evidence for each promise, and the way of a registration."""
+    evidence = (ROOT / "docs" / "reference" / "evidence.md").read_text()
+    design = (ROOT / "docs" / "contributing" / "design.md").read_text()
+    way = re.findall(r"(?m)^\d\. \*\*`(\S+\.py)`", design)
+    paths = re.findall(r"`(\S*tests/\S+\.py)`", evidence) + [f"src/catalog/{one}" for one in way]
+
+    assert 5 == len(way)
+    assert [] == [path for path in paths if not (ROOT / path).exists()]
+
+
 def test_the_map_beside_the_paper_names_what_is_there():
     """Each `file: name` in the table is a definition in that file."""
     text = (ROOT / "docs" / "contributing" / "beside-the-paper.md").read_text()

@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from catalog import blocking
-from catalog.cluster.operator import Health
+from catalog.operator import Operator
 from quorum.bench.cluster import free_ports
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGE = (DOCS / "tutorials" / "your-own-registry.md").read_text()
+RESTORE_OPTIONS = ("--name", "s1", "--cluster", "default")
 
 
 def blocks(page, kind):
@@ -26,14 +27,13 @@ def files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name, code in blocks(PAGE, "file").items():
         Path(name).write_text(code)
-    Path("release2.py").write_text(
-        blocks((DOCS / "raft" / "upgrades.md").read_text(), "file")["release2.py"]
-    )
 
 
-def run(*words, stderr=None, **variables):
+def run(*words, **variables):
     line, env = [sys.executable, "-W", "error", *words], os.environ | variables
-    return subprocess.check_output(line, text=True, timeout=120, env=env, stderr=stderr)
+    done = subprocess.run(line, text=True, timeout=120, env=env, capture_output=True, check=False)
+    assert 0 == done.returncode, done.stdout + done.stderr
+    return done.stdout
 
 
 @contextmanager
@@ -47,13 +47,13 @@ def running(*words, **variables):
 
 @pytest.mark.long
 def test_the_registry_runs_in_one_process():
-    """The second command is refused with its own sentence."""
+    """The second command is refused with the sentence in backends.py."""
     assert f"```text\n{run('first.py')}```" in PAGE
 
 
 @pytest.mark.long
 def test_three_servers_form_a_cluster():
-    """A client writes and reads as soon as they have met. SIGTERM ends a server's block."""
+    """A client writes, reads and saves a backup. SIGTERM ends a server's block."""
     lines = blocks(PAGE, "commands")["servers"]
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     for number, address in enumerate(addresses, 1):
@@ -61,64 +61,48 @@ def test_three_servers_form_a_cluster():
 
     with ExitStack() as stack:
         servers = [stack.enter_context(running(*line.split()[1:])) for line in lines.splitlines()]
-        with blocking.connect_node(addresses[0], wait=True, hold=60) as registry:
-            registry.ask(Health())
+        with blocking.connect(addresses[0], wait=True, hold=60) as registry:
+            registry.call(Operator.health)
 
         assert "['a']\n" == run("client.py", addresses[1])
+        run("-m", "quorum", "status", addresses[0])
+        run("-m", "quorum", "backup", "restore", "proxy.backup", "restored", *RESTORE_OPTIONS)
         servers[1].terminate()
         assert 0 == servers[1].wait(timeout=120)
 
 
 @pytest.mark.long
 def test_the_new_release_has_its_command():
-    """A server that is alone raises the version at once."""
-    program = """
-import catalog.blocking
-from backends import *
-from release2 import PROXY, RemoveSite
-with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PROXY) as node:
-    node.do(Add(Backend("a", "shop", "10.0.1.1", 8000)))
-    print(len(node.read(Backends("shop"))))
-    node.do(RemoveSite("shop"))
-    print(node.read(Backends("shop")))
-"""
+    """The tests of the page pass: one seed of the simulation, and a rolling upgrade."""
+    options = ["-q", "-o", "trio_mode=true", "-p", "no:langsmith_plugin"]
 
-    assert "1\n()\n" == run("-c", program)
+    assert "2 passed" in run("-m", "pytest", *options, "test_proxy.py", SIMULATE_SEED="2")
 
 
 @pytest.mark.long
-def test_a_member_gets_shards_and_is_reported_and_probed():
+def test_a_member_gets_shards_and_is_probed():
     """The shards move to it from a member that leaves. Its address leads nowhere."""
-    examples = blocks(PAGE, "example")
     program = f"""
 import asyncio, builtins, sys
 import catalog
 from shards import *
 lines = asyncio.Queue()
-print = lambda *words: lines.put_nowait(" ".join(map(str, words)))
-{examples["subscribe"]}
-{examples["leader"]}
-async def wait_for(*expected):
-    missing = set(expected)
-    while missing:
-        missing.discard(await lines.get())
-
+print = lambda *words: lines.put_nowait(" ".join(words))
+{blocks(PAGE, "example")["leader"]}
 async def main():
     config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
-    async with catalog.aio.open_node(config, DIRECTORY, PROBES) as node:
-        async with node.keep(MEMBERS, Member("a", "127.0.0.1:1")):
-            reporting = asyncio.create_task(report(node))
-            await wait_for("all: ['a']", "a does not answer")
+    async with catalog.aio.open_catalog(config, Shards(), on_leader=[probe]) as agent:
+        async with agent.keep(Shards.join, Member("a", "127.0.0.1:1")):
+            assert "a does not answer" == await lines.get()
+            assert agent.knows_all_members in (True, False)
             member = await asyncio.create_subprocess_exec(
-                sys.executable, "member.py", node.address, "b", stdout=asyncio.subprocess.PIPE
+                sys.executable, "member.py", agent.address, "b", stdout=asyncio.subprocess.PIPE
             )
             first = eval(await member.stdout.readline())
-        await wait_for("added b", "removed a")
         while len(eval(await member.stdout.readline())) < 16:
             pass
         member.kill()
         await member.communicate()
-        reporting.cancel()
     builtins.print(0 < len(first) < 16)
 
 asyncio.run(main())

@@ -64,7 +64,7 @@ def test_it_is_short_and_uses_only_public_names():
 @pytest.mark.long
 @pytest.mark.parametrize("program", [RUN_A_WORKER, RUN_IN_A_THREAD], ids=["asyncio", "threads"])
 def test_it_runs_under_asyncio_and_in_threads(program):
-    """A server, a worker and a client run on sockets, without the parts of the standard registry."""
+    """A server, a worker and a client run on sockets, without the standard parts."""
     line = [sys.executable, "-c", program]
     done = subprocess.run(
         line, capture_output=True, text=True, timeout=60, check=False, cwd=EXAMPLE.parent.parent

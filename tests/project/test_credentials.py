@@ -20,7 +20,7 @@ import truststore
 import catalog
 import quorum
 from catalog.config.agent import DEFAULT_CLUSTER
-from catalog.rpc import frames
+from catalog.port import handshake
 from quorum.batteries import Counter
 from quorum.bench.cluster import free_ports
 from quorum.net.framing import MAGIC, PREFIX, frame
@@ -38,7 +38,7 @@ SERVER, CLIENT = ("ann", "eve", "server.dc1.catalog"), ("eve", "web", "user.dc1.
 GREETINGS = {
     "raft": (MAGIC, frame(encode_hello(Hello(CLUSTER, "eve")))),
     "client": (PREFIX + MAGIC, protocol.pack(0, "hello", *protocol.VERSIONS)),
-    "agent": (frames.MAGIC, frames.encode(frames.Hello(frames.VERSIONS, "", ""))),
+    "agent": (handshake.MAGIC, handshake.Hello("", "").to_frame().to_bytes()),
 }
 """For each protocol, what a caller sends before TLS, and within it."""
 

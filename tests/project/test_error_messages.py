@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from catalog.errors import NoLeader
-from catalog.port.errors import fault_of, raised
+from catalog.port.errors import error_of, failure_of
 from quorum import errors
 from quorum.calls.retry import indeterminate, unavailable
 from quorum.remote.protocol import fields_of, result_of
@@ -54,7 +54,7 @@ def test_both_protocols_send_only_the_reason(error):
     """The receiver's class adds the outcome again."""
     with pytest.raises(errors.QuorumError) as received:
         result_of([1, *fields_of(error)])
-    for each in (received.value, raised(*fault_of(error))):
+    for each in (received.value, error_of(failure_of(1, error))):
         assert (each.reason, str(each)) == (error.reason, str(error))  # type: ignore[attr-defined]
 
 

@@ -9,10 +9,13 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
+from importlib import import_module
 from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
+
+from docs.reference_pages import MODULES
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = sorted([*ROOT.glob("src/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")])
@@ -238,6 +241,29 @@ def test_public_names_are_those_in_all():
         module = __import__(package)
         assert module.__doc__
         assert all(hasattr(module, name) for name in module.__all__)
+
+
+def is_public(name: str) -> bool:
+    """Return whether a dotted name is a module of the reference, or begins with its export."""
+    module = max((one for one in MODULES if f"{name}.".startswith(f"{one}.")), key=len)
+    first = re.match(r"\.?(\w*)", name.removeprefix(module))[1]  # type: ignore[index]
+    return not first or first in import_module(module).__all__
+
+
+@pytest.mark.lint
+def test_catalog_uses_only_public_names_of_quorum_and_rumor():
+    """The import contract sees only modules, and not the names that are taken from them."""
+    used = set()
+    for path in ROOT.glob("src/catalog/**/*.py*"):
+        for node in ast.walk(ast.parse(path.read_bytes())) if path.suffix != ".pyc" else ():
+            if isinstance(node, ast.ImportFrom):
+                used |= {f"{node.module}.{alias.name}" for alias in node.names}
+            elif isinstance(node, ast.Attribute):
+                used.add(ast.unparse(node))
+    ours = [name.replace(".errors.", ".") for name in used if re.match(r"(quorum|rumor)\.", name)]
+
+    assert "quorum.command" in ours
+    assert [] == sorted(name for name in ours if not is_public(name))
 
 
 def test_the_library_with_its_tests_and_examples_needs_no_application():

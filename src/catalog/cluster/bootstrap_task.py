@@ -154,7 +154,7 @@ async def follow_servers(agents: KnownAgents, links: Link) -> None:
     """Tell the Raft links the addresses of the other servers of this cluster.
 
     A server that does not take part in Raft yet answers no connection. The links do not get its
-    address, because they would wait for it before a bootstrap (see `quorum.net.link.FindsCluster`).
+    address, because they would wait for it before a bootstrap.
     """
     while True:
         for name, address in agents.servers.items():

@@ -15,15 +15,15 @@ from typing import Any, TypeVar
 
 import quorum
 import rumor
+from catalog.callers import UNRESTRICTED, Caller
 from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.membership import open_membership
 from catalog.cluster.metadata import OBJECT
 from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
-from catalog.config.open_ports import agent_warnings
+from catalog.config.open_ports import agent_warnings, check_protection
 from catalog.errors import AgentFailed, ConfigError
 from catalog.log import log_event
-from catalog.callers import UNRESTRICTED, Caller
 from catalog.port.offers import AgentCall, Offers
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
@@ -49,7 +49,8 @@ async def open_replica(
         options: `check` and `timeout`; see `quorum.open_replica`.
 
     Raises:
-        ConfigError: the settings ask for something that a replicated object does not have.
+        ConfigError: the settings ask for something that a replicated object does not have, or the
+            server would be open to other machines without a secret, TLS or `insecure`.
         StartError: the port is in use, the directory belongs to another server, or no address in
             `config.join` answers.
         AgentFailed: an older server has the same name, or this one has the data from before a
@@ -59,6 +60,7 @@ async def open_replica(
     """
     require_trio("catalog")
     _check(config)
+    check_protection(config)
     for warning in agent_warnings(config):
         log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
     async with (

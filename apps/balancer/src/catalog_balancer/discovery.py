@@ -18,6 +18,7 @@ from attrs import define, evolve, field, frozen
 
 import catalog
 from catalog.operator import AgentStatus, Wan
+from catalog.parts import CheckState, Coordinates, Registrar
 from catalog_balancer.balancer import DRAINING, Balancer
 from catalog_balancer.connection import AgentAccess, Background, keep_trying
 from catalog_balancer.pool import BalancerConfig, Endpoint
@@ -369,7 +370,7 @@ class _ServiceFollower:
         if self.is_remote or len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
             return
         me = (await self.client.call(AgentStatus.info)).name
-        reply = await self.client.look(catalog.Coordinates.find)
+        reply = await self.client.look(Coordinates.find)
         places = {one.node: one for one in reply.value}
         if me in places:
             distances = {name: places[me].distance(places[name]) for name in nodes & set(places)}
@@ -390,15 +391,15 @@ class _ServiceFollower:
 
 async def _own_instances(client: catalog.Catalog, name: str) -> list[catalog.Instance]:
     """Return the instances of a service that are registered with the agent itself."""
-    info, checks = await client.call(AgentStatus.info), await client.call(catalog.Registrar.checks)
+    info, checks = await client.call(AgentStatus.info), await client.call(Registrar.checks)
     node = catalog.Node(info.name, parse_address(info.address)[0])
 
-    def states(service_id: str | None) -> tuple[catalog.CheckState, ...]:
+    def states(service_id: str | None) -> tuple[CheckState, ...]:
         return tuple(one.state for one in checks if (one.service and one.service.id) == service_id)
 
     return [
         catalog.Instance(node, service, None, states(service.id), 0, 0, states(None))
-        for service in await client.call(catalog.Registrar.services)
+        for service in await client.call(Registrar.services)
         if service.name.lower() == name.lower()
     ]
 
