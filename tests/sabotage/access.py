@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from catalog import Command
-from catalog.extend import Guard
-from catalog.registry.access.authorizer import CheckedCaller
-from catalog.node.access.control import ServerGuard
-from catalog.registry.access.permissions import Permissions
-from catalog.features.acl.tables import TOKEN_TABLE
-from catalog.registry.keys.values import KeyValue
+from catalog.callers import UNRESTRICTED, needs_of
+from catalog.node.access.known_tokens import KnownTokens
 from catalog.node.local.registrations import Registration
-from catalog.rpc import serving
-from catalog.watch.requests import WatchBatch
+from catalog.node.server import RunningServer
+from catalog.port import handshake
+from catalog.registry import transactions
+from catalog.registry.access.authorizer import CheckedCaller
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.permissions import Permissions
+from catalog.registry.keys.values import KeyValue
+from quorum.objects.replicated_object import Replicated
+from quorum.remote.gate import Gate
 from tests.sabotage.rows import Named, broken
 
-MODEL = Named(
-    "tests/catalog/features/acl/test_model.py::test_all_requests_agree_with_the_model[deny]"
-)
-REVOKED = (
-    "tests/catalog/features/acl/test_operations.py"
-    "::test_a_subscription_gets_nothing_after_a_revocation"
-)
+ACCESS = "tests/catalog/node/access/"
+AUTHORIZER = f"{ACCESS}test_authorizer.py::test_"
+CUSTOM = f"{ACCESS}test_custom_features.py::test_"
+LASTING = f"{ACCESS}test_lasting_requests.py::test_"
+UNDECLARED = Named(f"{CUSTOM}what_declares_nothing_needs_the_permission_of_its_feature[c1]")
 
 
-@broken(MODEL)
+@broken(Named(f"{AUTHORIZER}lists_are_filtered_and_report_it"))
 def keys_not_filtered(patch):
     """A list contains keys that the token may not read."""
     patch.delattr(KeyValue, "visible_to")
@@ -31,7 +31,7 @@ def keys_not_filtered(patch):
 
 @broken(
     Named(
-        "tests/catalog/features/acl/test_permissions.py::test_a_rule_for_one_name_does_not_cover_longer_names"
+        "tests/catalog/registry/access/test_permissions.py::test_a_rule_for_one_name_does_not_cover_longer_names"
     )
 )
 def prefix_decided_like_a_name(patch):
@@ -39,80 +39,106 @@ def prefix_decided_like_a_name(patch):
     patch.setattr(Permissions, "decide_below", Permissions.decide)
 
 
-@broken(Named(REVOKED))
+@broken(Named(f"{ACCESS}test_operations.py::test_a_subscription_gets_nothing_after_a_revocation"))
 def subscription_not_checked(patch):
-    """A subscription gets its results whatever the token permits by then."""
-    patch.delattr(WatchBatch, "visible_to")
+    """A token that has once been valid is not looked up again, so its subscriptions go on."""
+    find, known = Tokens._valid_bearer, {}
+
+    def sabotaged(tokens, key, mode):
+        known[key] = known.get(key) or find(tokens, key, mode)
+        return known[key]
+
+    patch.setattr(Tokens, "_valid_bearer", sabotaged)
+    patch.setattr(Tokens, "_permissions_of", lambda *_: UNRESTRICTED)
+    patch.setattr(KnownTokens, "_note", lambda *_: None)
 
 
 @broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))
 def certificate_role_ignored(patch):
     """Any certificate of the authority opens the agent's port."""
-    patch.setattr(serving, "check_role", lambda *_: None)
+    patch.setattr(handshake, "check_role", lambda *_: None)
 
 
-CUSTOM = "tests/catalog/features/acl/test_custom_features.py::test_"
-
-
-@broken(Named(f"{CUSTOM}what_declares_nothing_needs_the_permission_of_its_feature[c1]"))
+@broken(UNDECLARED)
 def commands_open_by_default(patch):
-    """A command that declares no permission needs none."""
-    patch.setattr(Command, "needs", lambda *_: ())
+    """A method that declares no permission needs none."""
+    patch.setattr(
+        "catalog.registry.base.needs_of",
+        lambda method, *call: needs_of(method, *call) if hasattr(method, "needs") else [],
+    )
+
+
+@broken(UNDECLARED)
+def needs_not_checked_before_the_log(patch):
+    """A server logs the commands of its clients without asking the class."""
+
+    async def sabotaged(_gate, writes):
+        return writes
+
+    patch.setattr(Gate, "screen", sabotaged)
+    patch.setattr(Replicated, "check_write", lambda *_: None)
+
+
+@broken(Named(f"{AUTHORIZER}a_transaction_with_a_forbidden_step_does_nothing"))
+def transaction_judged_by_its_first_step(patch):
+    """Access control decides about only one step of a transaction."""
+    each = transactions._needs_of_each
+    patch.setattr(transactions, "_needs_of_each", lambda steps: each(steps[:1]))
 
 
 @broken(Named(f"{CUSTOM}a_query_sees_only_visible_rows"))
 def rows_not_hidden(patch):
-    """A query reads the rows that its sender may not see."""
-    patch.setattr(CheckedCaller, "may_see", lambda *_: True)
+    """A query returns the rows that its sender may not see."""
+    patch.setattr(CheckedCaller, "visible", lambda _caller, value: value)
 
 
 @broken(Named(f"{CUSTOM}a_waiting_query_is_filtered_by_the_later_permissions"))
 def filtered_by_earlier_permissions(patch):
     """A query that has waited returns what its sender could read before the wait."""
-    never = property(lambda _self: False, lambda _self, _value: None)
-    patch.setattr(CheckedCaller, "asked", never, raising=False)
+    _keep_first_permissions(patch)
 
 
-@broken(Named(f"{CUSTOM}a_node_without_the_feature_refuses_to_start"))
-def started_without_a_guard(patch):
-    """A node with access control in its settings runs, and checks nothing."""
-    for module in ("node.running", "node.server"):
-        patch.setattr(f"catalog.{module}.guard_of", lambda *_, **__: Guard())
+@broken(Named(f"{LASTING}a_subscription_loses_and_gains_rows_with_its_permissions"))
+def copy_outlives_its_permissions(patch):
+    """A subscriber keeps the rows that its token may no longer read."""
+    _keep_first_permissions(patch)
+
+
+def _keep_first_permissions(patch):
+    find, known = Tokens._bearer, {}
+    patch.setattr(
+        Tokens,
+        "_bearer",
+        lambda it, token, mode: known.setdefault(token.accessor, find(it, token, mode)),
+    )
 
 
 @broken(
     Named(
-        "tests/catalog/features/acl/test_feeds.py"
-        "::test_the_permission_for_all_features_opens_no_standard_table"
+        "tests/catalog/node/test_running.py::test_the_first_call_waits_until_access_control_is_in_force"
     )
 )
-def tokens_open_to_subscribers(patch):
-    """The table of tokens needs only the permission of a feature."""
-    patch.setattr(TOKEN_TABLE, "watch_needs", None)
+def started_without_a_guard(patch):
+    """A server takes calls before access control is in force."""
+    patch.setattr(
+        RunningServer, "is_serving", property(lambda _: True, lambda *_: None), raising=False
+    )
 
 
 @broken(Named(f"{CUSTOM}a_new_leader_decides_by_the_whole_log"))
 def decided_before_the_log_is_applied(patch):
     """A new leader finds the permissions for a command in a state that is behind its log."""
 
-    async def nothing(_self: ServerGuard) -> None:
+    async def nothing(*_, **__):
         pass
 
-    patch.setattr(ServerGuard, "_catch_up", nothing)
-
-
-LASTING = "tests/catalog/features/acl/test_lasting_requests.py::test_"
-
-
-@broken(Named(f"{LASTING}a_subscription_loses_and_gains_rows_with_its_permissions[direct]"))
-def copy_outlives_its_permissions(patch):
-    """A subscriber keeps the rows that its token may no longer read."""
-    patch.setattr(CheckedCaller, "fingerprint", 0)
+    patch.setattr("quorum.replica.replica.LocalClient.read_barrier", nothing)
+    patch.setattr(Gate, "_read", lambda gate, function: gate._server.look(function))
 
 
 @broken(
     Named(
-        "tests/catalog/features/acl/test_outages.py"
+        "tests/catalog/node/access/test_outages.py"
         "::test_a_deleted_token_registers_nothing_after_a_failed_write"
     )
 )

@@ -7,17 +7,12 @@ from typing import Any
 import pytest
 import trio
 
-from catalog.config.agent import AgentConfig
-from catalog.errors import Indeterminate, NoServers
-from catalog.features.kv.queries import Get
-from catalog.client.base import Scoped
-from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.forward import Forwarder
-from catalog.store.replica import StoreReplica
-from catalog.store.write import OPEN_SESSION, Write
+from catalog import AgentConfig, Indeterminate, RunningNode
+from catalog.errors import NoServers
+from catalog.registry.keys.part import Keys
+from catalog.servers.servers import Servers
 from catalog.wan.pool import Pool
-from catalog.watch.requests import Watch
-from tests.sabotage.registry_runs import RegistryRuns
+from tests.sabotage.registry_runs import RegistryRuns, named
 from tests.sabotage.rows import broken
 
 
@@ -29,82 +24,62 @@ def across(promises: str, first: int = 0) -> RegistryRuns:
 # --- isolation between data centres ---
 
 
-@broken(across("Crosstalk", first=1))
+@broken(named("wan/test_datacenters.py::test_agents_of_two_data_centres_do_not_gossip"))
 def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
     """Binds gossip to the cluster's name alone, so that one wrong address mixes the pools."""
     for name in ("pool", "pool_wan"):
         patch.setattr(AgentConfig, name, property(lambda config: config.cluster))
 
 
-@broken(across("Crosstalk|Once|Copy|Fencing|Linearizability|Order"))
+@broken(across("Crosstalk|Once|Copy|Fencing|Linearizability|Order|Index|Age"))
 def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
     """An agent answers a request for another data centre locally."""
-    patch.setattr(Dispatcher, "is_elsewhere", lambda *_: False)
+    patch.setattr(RunningNode, "_is_distant", lambda *_: False)
 
 
-@broken(across("Copy|Order|Convergence|Age|Exception"))
+@broken(across("Copy|Order|Convergence|Age|Index"))
 def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
     """A subscription to another data centre continues in the local one."""
-    ask = Scoped.ask
-
-    async def sabotaged(catalog: Any, request: Any) -> Any:
-        if isinstance(request, Watch) and request.after is not None:
-            return await catalog._inner.ask(request)
-        return await ask(catalog, request)
-
-    patch.setattr(Scoped, "ask", sabotaged)
+    following = Servers.following
+    patch.setattr(
+        Servers, "following", lambda it, *args, **kwargs: following(it.at(""), *args, **kwargs)
+    )
 
 
-# --- forwarding ---
+# --- writes ---
 
 
-@broken(across("Once", first=2))
-def write_sent_again(patch: pytest.MonkeyPatch) -> None:
-    """The leader appends commands without their sessions, so a repetition is applied again."""
-    drop_envelopes(patch)
-
-
-def drop_envelopes(patch: pytest.MonkeyPatch) -> None:
-    """Let the leader open sessions, and append commands without them."""
-    append = StoreReplica._append
-
-    async def sabotaged(replica: StoreReplica, payload: bytes, envelope: bytes = b"") -> Any:
-        return await append(replica, payload, envelope if envelope == OPEN_SESSION else b"")
-
-    patch.setattr(StoreReplica, "_append", sabotaged)
-
-
-@broken(across("Once|Linearizability"))
+@broken(named("test_promise.py::test_an_outage_says_truthfully_what_is_in_doubt"))
 def lost_write_called_undone(patch: pytest.MonkeyPatch) -> None:
-    """A server says that nothing was written when it cannot know."""
-    ask = Forwarder.ask
+    """An agent says that nothing was written when it cannot know."""
+    do = Servers.do
 
-    async def sabotaged(forwarder: Forwarder, request: Any, **options: Any) -> Any:
+    async def sabotaged(*args: Any, **kwargs: Any) -> Any:
         try:
-            return await ask(forwarder, request, **options)
+            return await do(*args, **kwargs)
         except Indeterminate as error:
             raise NoServers(str(error)) from error
 
-    patch.setattr(Forwarder, "ask", sabotaged)
+    patch.setattr(Servers, "do", sabotaged)
 
 
-@broken(across("Autonomy"))
+@broken(named("wan/test_datacenters.py::test_unreachable_data_centres_delay_nothing"))
 def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
     """Each write depends on a primary data centre, as Consul's tokens do."""
-    answer = Dispatcher.answer
+    do = Servers.do
 
-    async def sabotaged(dispatcher: Dispatcher, request: Any, *, no_forward: bool = False) -> Any:
-        if isinstance(request, Write) and not request.datacenter and not no_forward:
-            await answer(dispatcher, Get("primary", datacenter="dc1"))
-        return await answer(dispatcher, request, no_forward=no_forward)
+    async def sabotaged(servers: Servers, command: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if command is Keys.put:
+            await servers.at("primary").read(Keys.get, "key")
+        return await do(servers, command, *args, **kwargs)
 
-    patch.setattr(Dispatcher, "answer", sabotaged)
+    patch.setattr(Servers, "do", sabotaged)
 
 
 # --- the pool of all servers ------------------------------------------------------------------
 
 
-@broken(across("Reunion|Failover|Reach"))
+@broken(named("wan/test_datacenters.py::test_one_address_joins_all_servers_of_both"))
 def neighbours_not_brought_in(patch: pytest.MonkeyPatch) -> None:
     """Servers do not bring their local peers into the WAN pool."""
 

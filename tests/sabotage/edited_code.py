@@ -64,17 +64,6 @@ def only_the_code_compared(patch):
     patch.setattr(replay_check, "_differs", lambda *_: "")
 
 
-@broken(
-    Named(
-        "tests/catalog/store/test_versions.py"
-        "::test_a_server_without_a_feature_of_its_cluster_stops[from its log]"
-    )
-)
-def removed_triggers_trusted(patch):
-    """A server replays its log without the triggers of a table that its release has removed."""
-    patch.setattr("catalog.store.machine.is_own", lambda _: False)
-
-
 @broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
 def server_without_state_leads(patch):
     """A server that needs the leader's state campaigns."""

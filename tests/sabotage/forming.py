@@ -9,6 +9,7 @@ from catalog.cluster import autopilot, bootstrap_task
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.bootstrap import advance
 from catalog.cluster.membership import Membership
+from catalog.cluster.status import AgentStatus
 from catalog.port.identity import ClusterIdentity
 from rumor.wire.codec import Wire
 from tests.sabotage import api
@@ -45,7 +46,7 @@ class Step:
 
 @broken(Step("upgrade", "Exactly once"))
 def platform_repetition_applied(patch):
-    """A feature's command that is sent again after a change of the leader is applied again."""
+    """A registry's command that is sent again after a change of the leader is applied again."""
     api.api_repetition_applied.break_rule(patch)
 
 
@@ -100,7 +101,12 @@ def recovery_not_announced(patch):
 @broken(Named(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))
 def any_agent_answers_for_a_server(patch):
     """The autopilot takes the readiness of whoever has a server's address."""
-    patch.setattr("catalog.operator.Ready.mismatch", lambda *_: "")
+    ask = Autopilot._ask
+
+    def sabotaged(it, name, method, *arguments):
+        return ask(it, name, method, *(() if method is AgentStatus.ready else arguments))
+
+    patch.setattr(Autopilot, "_ask", sabotaged)
 
 
 @broken(Named(FORMING + "test_new_servers_found_no_cluster_while_the_old_ones_are_down"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from catalog.port.connections import Connection, SocketConnections
+from catalog.port.serving import _Calls
 from quorum import settings
 from quorumkit.dialler import policy
 from quorumkit.waiting_room import WaitingRoom
@@ -11,9 +11,9 @@ from tests.sabotage.replicas import COMPARISON
 from tests.sabotage.rows import Named, broken
 
 DIALLER = "tests/quorumkit/test_dialler.py::test_"
-BEHIND = "tests/catalog/watch/test_behind.py::test_"
+BEHIND = "tests/catalog/servers/test_behind.py::test_"
 CONFLICTS = "tests/rumor/core/test_conflicts.py::test_"
-SLOW = "tests/catalog/rpc/test_unresponsive.py::test_a_slow_"
+SLOW = "tests/catalog/port/test_unresponsive.py::test_a_slow_"
 LISTENING = "test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses"
 
 
@@ -48,13 +48,13 @@ def waits_stay_behind(patch):
 @broken(Named(f"{SLOW}request_that_makes_progress_outlasts_the_timeout"))
 def slow_transfers_time_out(patch):
     """A request to an agent times out although its bytes still flow."""
-    patch.setattr(Connection, "_note_progress", lambda _self: None)
+    patch.setattr(_Calls, "_report_progress", lambda *_: None)
 
 
 @broken(Named(f"{BEHIND}a_subscription_leaves_a_frozen_server"))
 def missed_pings_go_unnoticed(patch):
     """A subscription stays at a frozen server until its connection ends."""
-    patch.setattr(SocketConnections, "silence", lambda *_: 0.0)
+    patch.setattr("quorum.remote.core.connection.ClientConnection.check", lambda _: None)
 
 
 @broken(Named(f"{CONFLICTS}a_process_that_changes_its_address_is_no_rival"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from catalog.node import server as registry_server
+from catalog import BaseRegistry
 from quorum.batteries import Leases, lock
 from quorum.calls import retry
 from quorum.core import membership
@@ -15,8 +15,6 @@ from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
 from quorum.pending.requests import Pending
 from quorum.remote.core import cluster
-from quorum.remote.restricted import RestrictedService
-from quorum.remote.service import Service
 from quorum.settings import Settings
 from quorum.storage import backup_target
 from quorum.trio import recovery, server
@@ -46,13 +44,13 @@ def backup_replaces_any(patch):
 @broken(Named(f"{COMMAND}a_backup_needs_a_management_token"))
 def backup_without_token(patch):
     """A registry gives its backup to everybody."""
-    patch.setattr(registry_server, "_authorize_backup", lambda server, *_: server.barrier())
+    patch.setattr(BaseRegistry, "_allows_operator", lambda *_: True)
 
 
 @broken(Named(f"{COMMAND}all_other_requests_are_refused"))
 def registry_serves_all_requests(patch):
-    """The clients of `quorum.connect` may change a registry."""
-    patch.setattr(RestrictedService, "_perform", Service._perform)
+    """The clients of `quorum.connect` may change a registry without a token."""
+    patch.setattr(BaseRegistry, "_allows", lambda *_: True)
 
 
 @broken(NUMBERS)

@@ -6,7 +6,7 @@ from catalog.node.local.owners import Owners
 from catalog.node.local.registrations import LocalState
 from tests.sabotage.rows import Named, broken
 
-OWNERS = "tests/catalog/features/local/test_owners.py::test_"
+OWNERS = "tests/catalog/node/local/test_owners.py::test_"
 
 
 @broken(Named(f"{OWNERS}a_service_is_critical_when_another_takes_its_address[port]"))
@@ -15,7 +15,7 @@ def taken_port_stays_healthy(patch):
     patch.setattr(Owners, "displace_others", lambda *_: set())
 
 
-@broken(Named(f"{OWNERS}only_the_operator_ends_draining_and_maintenance[Drain]"))
+@broken(Named(f"{OWNERS}only_the_operator_ends_draining_and_maintenance[drain]"))
 def registration_ends_draining(patch):
     """A new worker brings an instance back that the operator has drained."""
     patch.setattr(LocalState, "as_registered", lambda _, service: service)

@@ -7,16 +7,21 @@ import re
 import pytest
 from attrs import frozen
 
-from tests.sabotage.rows import Row, Verdict
+from tests.sabotage.rows import Named, Row, Verdict
 from tests.simulation.registry import Report, run
 from tests.simulation.registry.wan import federation
 from tests.simulation.registry.wan.workload import WanWorkload
 
-__all__ = ["RegistryRuns"]
+__all__ = ["RegistryRuns", "named"]
 
 SECONDS = 60.0
 SEEDS_MAX = 20
 """The limit on seeds per row. It is generous, because draws change with the simulator."""
+
+
+def named(test: str) -> Named:
+    """Return a watcher that runs a test of `tests/catalog`, for a row of `registry`."""
+    return Named(f"tests/catalog/{test}", rows="tests.sabotage.registry")
 
 
 @frozen

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from catalog import Service, TtlCheck
+from catalog.node.lookups import Lookups
 from catalog.registry.services.checks import Status
-from catalog.features.services.queries import Lookup
 from tests.simulation.registry.chaos import config_of, quiet, report_of
 from tests.simulation.registry.invariants import Invariants
 from tests.simulation.registry.loops import deterministic
@@ -44,7 +44,9 @@ class Users:
                 )
             for _ in range(2):  # a pause may end the first sleep together with the TTL
                 await trio.sleep(0.7)
-            healthy = (await agent.ask(Lookup("web", replication="gossip"))).value.instances
+            healthy = (
+                await agent.call(Lookups.lookup, "web", replication="gossip")
+            ).value.instances
             assert agent.name not in [one.node.name for one in healthy]
             if not self.changing:
                 return
@@ -57,12 +59,12 @@ class Users:
         async with agent.subscribe("web") as web:
             while True:
                 await trio.sleep(agent.site.config.gossip.gossip_interval)
-                view = (await agent.ask(Lookup("web", healthy=False, replication="gossip"))).value
+                reply = await agent.call(Lookups.lookup, "web", healthy=False, replication="gossip")
                 before, failed = (
                     failed,
-                    {n for n, one in agent.agents.known.items() if not one.alive},
+                    {n for n, one in agent.node.agents.known.items() if not one.alive},
                 )
-                for one in view.instances:
+                for one in reply.value.instances:
                     assert one.node.name not in before & failed
                     assert one.service.port >= newest.get(one.node.name, 0)
                     newest[one.node.name] = one.service.port

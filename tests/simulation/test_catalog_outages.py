@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from catalog import Consistency
+from catalog.node import lookups
+from catalog.node.local.writer import NodeWriter
 from catalog.registry.access.authorizer import CheckedCaller
-from catalog.features.gossip_services import reads
-from catalog.node.local.tokens import TokenWriter
-from catalog.rpc.request import Consistency
 from tests.simulation.registry import outages
 
 
@@ -29,8 +29,8 @@ async def _nothing_written(*_: object) -> int:
     ("promise", "target", "name", "value"),
     [
         ("NotKnown", CheckedCaller, "disclose", lambda _: None),
-        ("NoServer", reads, "SERVERS_SECONDS", dict.fromkeys(Consistency, 5.0)),
-        ("Dead", TokenWriter, "_write_again", _nothing_written),
+        ("NoServer", lookups, "SERVERS_SECONDS", dict.fromkeys(Consistency, 5.0)),
+        ("Dead", NodeWriter, "_write_again", _nothing_written),
     ],
     ids=["hidden-silently", "waits-for-servers", "ended-token"],
 )
@@ -43,6 +43,10 @@ def test_a_broken_rule_is_found(monkeypatch, promise, target, name, value) -> No
 @pytest.mark.long
 def test_a_false_empty_list_is_found(monkeypatch) -> None:
     """The agent answers for a former gossip service as if it had all instances."""
-    monkeypatch.setattr(reads.MergedReads, "_has_gossip", lambda *_: True)
-    monkeypatch.setattr(reads, "_incomplete", lambda _request, reply, _why: reply)
+
+    def merged(self, read, raft):
+        return self._share(read, raft, self.view.index(read.topic), self._merged)
+
+    monkeypatch.setattr(lookups.Lookups, "_has_gossip", lambda *_: True)
+    monkeypatch.setattr(lookups.Lookups, "_result", merged)
     assert ["NotKnown"] == [one.promise for one in outages.run(1, outages=1).violations]

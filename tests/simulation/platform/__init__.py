@@ -1,10 +1,10 @@
 """A simulation of a self-forming cluster and a custom registry on a container platform.
 
-The production code runs unchanged, from `open_node` and `connect_node` down to the handshakes and
+The production code runs unchanged, from `open_catalog` and `connect` down to the handshakes and
 the files. The clock, the sockets and DNS are simulated.
 
     network      addresses that are reused, names, connections and datagrams
-    application  the registry's feature in three releases
+    application  the replicated class in three releases
     ledger       what the callers were told, and the guarantees about it
     pods         a pod with its volume and its probe
     deployment   the pods and the callers of one cluster

@@ -5,9 +5,12 @@ from enum import Enum
 from typing import Any
 
 import trio
-from attrs import evolve, frozen
+from attrs import Factory, define, evolve, frozen
 
-from catalog import Command, Feature, Query, Table
+import quorum
+from catalog import Agent, BaseRegistry
+from catalog.agent import LeaderWork
+from quorum.batteries import Table
 
 PORT = 80
 """The port of each order, and the default of that field."""
@@ -19,11 +22,11 @@ FIRST_ORDER = 0
 class Release:
     """The classes that a pod or a client has installed."""
 
-    feature: Feature
+    shop: Any
+    """The replicated class."""
     order: Callable[[int, str], Any]
     """Makes an order from its number and its cluster. It uses all that the release has."""
-    add: Any
-    orders: Any
+    on_leader: tuple[LeaderWork, ...]
 
 
 def make_release(
@@ -43,37 +46,35 @@ def make_release(
     defaults = {"port": port, "times": 1} | ({"tip": 0} if adds else {})
     annotations |= {"tip": int} if adds else {}
     order: Any = frozen(type("Order", (), {"__annotations__": annotations, **defaults}))
-    table = Table("orders", order, "id")
 
-    @frozen
-    class Add(Command[int]):
-        new: order
+    @define
+    class Shop(BaseRegistry):
+        rows: Table[str, order] = Factory(Table)
 
-        def apply(self, db):
-            old = db[table].get(self.new.id)
-            db[table].put(self.new if old is None else evolve(old, times=old.times + 1))
-            return db.applied
+        @quorum.command
+        def add(self, new: order) -> int:
+            old = self.rows.get(new.id)
+            self.rows.put(new.id, new if old is None else evolve(old, times=old.times + 1))
+            return quorum.current_call().at.index
 
-    @frozen
-    class Orders(Query[tuple[order, ...]]):
-        def run(self, db):
-            return db[table].all()
+        def orders(self) -> tuple[int, tuple[order, ...]]:
+            return quorum.current_call().last_index, tuple(self.rows.scan().values())
 
     def make_order(number: int, cluster: str) -> Any:
         if adds and number % 2:
             return order(str(number), cluster, delivery.COURIER, PORT, tip=1)
         return order(str(number), cluster, delivery.POST, PORT)
 
-    async def add_first(leader):
-        if leader.db[table].get(str(FIRST_ORDER)) is None:
-            await leader.do(Add(make_order(FIRST_ORDER, "")))
+    async def add_first(leader: Agent) -> None:
+        _, orders = await leader.look(Shop.orders)
+        if all(one.id != str(FIRST_ORDER) for one in orders):
+            await leader.do(Shop.add, make_order(FIRST_ORDER, ""))
 
-    async def watch_term(leader):
+    async def watch_term(leader: Any) -> None:
         term = leader.raft.term
         while leader.raft.is_leader and leader.raft.term == term:  # noqa: ASYNC110 - it is slow work
             await trio.sleep(2.0)
         await trio.sleep(0.5)
-        on_fault(f"the work of {leader.node.name} goes on after term {term}")
+        on_fault(f"the work of {leader.name} goes on after term {term}")
 
-    feature = Feature("orders", [table], [Add], [Orders], on_leader=[add_first, watch_term])
-    return Release(feature, make_order, Add, Orders)
+    return Release(Shop, make_order, (add_first, watch_term))

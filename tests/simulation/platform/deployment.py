@@ -16,9 +16,8 @@ import trio
 from attrs import evolve, frozen
 
 import rumor
-from catalog import AgentConfig, Unavailable, connect_node
+from catalog import AgentConfig, Unavailable, connect
 from catalog.config.autopilot import AutopilotConfig
-from catalog.operator import Health, Peers
 from quorum.config import Config, tuned
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE
@@ -90,6 +89,7 @@ class Deployment:
             join=[f"{self.name}:{PORT}"],
             retry_join=300.0,
             data_dir=platform.directory / str(len(self._pods)) / self.name / name,
+            insecure=True,
             gossip=GOSSIP,
             raft=self._raft,
             autopilot=AutopilotConfig(interval=3.0, stable_seconds=4.0),
@@ -132,7 +132,7 @@ class Deployment:
 
     async def _connect(self, task_status: trio.TaskStatus[None]) -> None:
         HERE.set(self.platform.network.allocate())
-        async with connect_node(f"{self.name}:{PORT}", wait=True) as client:
+        async with connect(f"{self.name}:{PORT}", self.platform.first.shop, wait=True) as client:
             task_status.started()
             await self._call(Caller("a client", self.ledger), client, self.platform.first)
 
@@ -161,15 +161,15 @@ class Deployment:
                 self._origin = self._origin or origin
                 require(origin == self._origin, "Founded once", f"{pod} is in another cluster")
 
-    async def ask(self, request: Health | Peers) -> Any:
+    async def ask(self, method: Any) -> Any:
         """Return the answer to an operator, who tries one running server after the other."""
         with trio.move_on_after(PATIENCE):
             while True:
                 if (pod := self.random.choice(self.servers)).node is not None:
                     with suppress(Unavailable):
-                        return await pod.ask(request)
+                        return await pod.call(method)
                 await trio.sleep(PROBE_SECONDS)
-        return require(False, "Progress", f"there is no answer to {request}")
+        return require(False, "Progress", f"there is no answer to {method.__name__}")
 
     async def check_stop(self, victim: Pod) -> None:
         """Stop a server while a command is on its way. The others must apply it, and have all."""

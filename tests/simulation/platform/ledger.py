@@ -9,11 +9,12 @@ from typing import Any
 
 from attrs import Factory, define
 
-from catalog import Indeterminate, Refused, Unavailable
+from catalog import Indeterminate, Unavailable
+from quorum.objects.commands import NotUpgraded
 from tests.simulation.api.checks import require
 from tests.simulation.platform.application import PORT, Release
 
-ERRORS = (Indeterminate, Unavailable, Refused)
+ERRORS = (Indeterminate, NotUpgraded, Unavailable)
 """The only errors that a command may end with."""
 RECOVERY_INDEXES = 1 << 32
 """The log of the n-th recovery begins at n times this, so an index tells who has answered."""
@@ -46,7 +47,7 @@ class Caller:
         ledger, seen = self.ledger, self.recoveries
         order = release.order(next(ledger.numbers), ledger.cluster)
         try:
-            index = await registry.do(release.add(order))
+            index = await registry.do(release.shop.add, order)
         except ERRORS as error:
             outcome = next(kind.__name__ for kind in ERRORS if isinstance(error, kind))
             if not isinstance(error, Indeterminate):
@@ -63,18 +64,18 @@ class Caller:
         ledger, seen = self.ledger, self.recoveries
         known = [set(each) for each in ledger.known]
         try:
-            reply = await registry.ask(release.orders())
+            index, orders = await registry.read(release.shop.orders)
         except Unavailable:
             return False
         ledger.counts["reads"] += 1
-        for order in reply.value:
+        for order in orders:
             found = f"{self.name} of {ledger.cluster} reads {order}"
             require(order.cluster in ("", ledger.cluster), "One cluster", found)
             promise = "Exactly once" if order.cluster else "The leader's work sees all writes"
             require(order.times == 1, promise, found)
             require(order.id not in ledger.refused, "Nothing was written", found)
             require(order.port == PORT, "Stored data stays", found)
-        ids, recoveries = {order.id for order in reply.value}, self._answered(reply.index, seen)
+        ids, recoveries = {order.id for order in orders}, self._answered(index, seen)
         lost = known[recoveries] - ids if recoveries < len(known) else set()
         require(not lost, "No write is lost", f"{self.name} misses the orders {sorted(lost)}")
         ledger.known[recoveries] |= ids

@@ -11,8 +11,8 @@ from typing import Any
 import trio
 from attrs import evolve
 
-from catalog import AgentConfig, AgentFailed, StartError, open_node
-from catalog.operator import Ready
+from catalog import AgentConfig, AgentFailed, StartError, open_catalog
+from catalog.operator import AgentStatus
 from quorum.trio.server import simulate_crash
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE
@@ -70,13 +70,17 @@ class Pod:
         log.info("* %s loses its volume", self)
         shutil.rmtree(self.volume, ignore_errors=True)
 
-    async def ask(self, request: Any) -> Any:
-        """Send a request from within the running process."""
-        return await self._here(self.node.ask(request))
+    async def call(self, method: Any) -> Any:
+        """Call a method of the agent from within the running process."""
+        return await self._here(self.node.call(method))
 
-    async def do(self, command: Any) -> Any:
+    async def read(self, query: Any) -> Any:
+        """Run a query from within the running process."""
+        return await self._here(self.node.read(query))
+
+    async def do(self, command: Any, *arguments: Any) -> Any:
         """Send a command from within the running process."""
-        return await self._here(self.node.do(command))
+        return await self._here(self.node.do(command, *arguments))
 
     async def leave(self) -> None:
         """Leave the cluster, as in a hook before the pod is deleted."""
@@ -91,7 +95,7 @@ class Pod:
 
     async def probe(self) -> str:
         """Return why the pod is not ready, as the probe of our manifest does; or ""."""
-        return "it does not run" if self.node is None else str(await self.ask(Ready()))
+        return "it does not run" if self.node is None else str(await self.call(AgentStatus.ready))
 
     def __str__(self) -> str:
         return f"{self.volume.parent.name}/{self.name}"
@@ -113,7 +117,9 @@ class Pod:
         self._stopped.set()
 
     async def _run(self, config: AgentConfig) -> None:
-        async with open_node(config, self.release.feature) as node:
+        async with open_catalog(
+            config, self.release.shop(), on_leader=self.release.on_leader
+        ) as node:
             await trio.lowlevel.checkpoint()
             self.node = node
             if self.work is not None:

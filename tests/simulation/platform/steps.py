@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from attrs import evolve
 
-from catalog.operator import Health, Peers
+from catalog.operator import Operator
 from quorum import Members
 from quorum.cli import recover
 from quorum.storage.disk import RealDisk
@@ -69,9 +69,9 @@ async def lose_server(cluster: Deployment) -> None:
     network.cut(links)
     await cluster.stop([] if links else [pod])
     await trio.sleep(cluster.random.choice((8.0, 40.0)))
-    voters = [peer.name for peer in (await cluster.ask(Peers())).peers if peer.voter]
+    voters = [peer.name for peer in (await cluster.ask(Operator.peers)).peers if peer.voter]
     require(pod.name in voters, "A lost voter stays", f"{pod} is not among {voters}")
-    report = await cluster.ask(Health())
+    report = await cluster.ask(Operator.health)
     require(not report.healthy, "One server can stop", f"all is said to be well without {pod}")
     network.heal(links)
     await cluster.start([] if links else [pod])

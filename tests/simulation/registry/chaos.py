@@ -7,22 +7,24 @@ is checked (`invariants`).
 
 Then all faults end, all processes run, and users make no more changes. At the end these hold:
 
-``Progress``      A write and a read succeed. ``Convergence``   All servers have the same catalog,
-and all copies equal it. ``Zombie``        The catalog has no instance that its agent does not have,
-``Lost``          and all that it has, with the same states of the checks. ``Gossip``        The
-health of every node is the one in gossip. ``Abandoned``     Sessions that are no longer renewed
-have ended. ``Linearizability``  There is an order of all operations that explains the results of
-all users.
+``Progress``         A write and a read succeed.
+``Convergence``      All servers have the same catalog, and all copies equal it.
+``Zombie``           The catalog has no instance that its agent does not have,
+``Lost``             and all that it has, with the same states of the checks.
+``Gossip``           The health of every node is the one in gossip.
+``Abandoned``        Sessions that are no longer renewed have ended.
+``Linearizability``  There is an order of all operations that explains the results of all users.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from random import Random
+from traceback import format_exception
 from typing import Self
 from zlib import crc32
 
@@ -31,19 +33,17 @@ from attrs import define, field
 
 import quorum
 import rumor
-from catalog import Subscription
-from catalog.config.agent import AgentConfig
+from catalog import AgentConfig, Subscription
 from catalog.config.autopilot import AutopilotConfig
-from catalog.features.kv.table import KEY_TABLE
+from catalog.node.local.difference import difference, stored_of
 from catalog.registry.services.checks import Status
-from catalog.features.services.commands import DeregisterCheck, DeregisterService
 from quorum.config import Tuning
 from quorumkit.addresses import format_address
-from tests.catalog.features.local.comparison import difference
 from tests.simulation.raft.world.linearizability import unexplained
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
 from tests.simulation.registry.network import Way, address_of
+from tests.simulation.registry.replicas import Replicas
 from tests.simulation.registry.site import Agent, Lan, Site
 from tests.simulation.registry.workload import TTL, Workload
 from tests.simulation.registry.world import World
@@ -92,6 +92,7 @@ def config_of(name: str, datacenter: str) -> AgentConfig:
         gossip=rumor.Config.local(),
         raft=RAFT,
         autopilot=AutopilotConfig(interval=2.0),
+        sync_interval=5.0,
     )
 
 
@@ -105,7 +106,7 @@ def run(seed: int, *, seconds: float = 60.0) -> Report:
 
 
 def report_of(
-    seed: int, world: World, observers: Iterable[Invariants], play: Callable[[], None]
+    seed: int, world: World, observers: Iterable[Replicas], play: Callable[[], None]
 ) -> Report:
     """Run a scenario in a world, shut the world down, and return the report."""
     report = Report(seed)
@@ -119,7 +120,7 @@ def report_of(
     report.counts += world.counts
     for observer in observers:
         report.counts += observer.counts
-        report.digest = crc32(observer.truth.to_bytes(), report.digest)
+        report.digest = crc32(observer.reference.state_digest(), report.digest)
     report.seconds = world.now
     return report
 
@@ -131,7 +132,7 @@ def violation_of(error: BaseException) -> Violation:
     if isinstance(error, BaseExceptionGroup):
         found = [violation_of(one) for one in error.exceptions]
         return next((one for one in found if one.promise != "Exception"), found[0])
-    return Violation("Exception", repr(error))
+    return Violation("Exception", "".join(format_exception(error, limit=-3)))
 
 
 @contextmanager
@@ -181,9 +182,7 @@ class Trial:
         """Run all phases."""
         self.run_faults(seconds)
         self.world.run(CALM_SECONDS)
-        written = self.begin_writes()
-        self.world.run(PROGRESS_SECONDS)
-        self.check(written)
+        self.check()
 
     def run_faults(self, seconds: float) -> None:
         """Start the agents, inject faults for some time, and then repair everything."""
@@ -236,8 +235,7 @@ class Trial:
     def leader(self) -> Site | None:
         """Return a server that considers itself the leader."""
         for site in self.sites.values():
-            replica = None if site.agent is None else site.agent.replica
-            if replica is not None and replica.server.is_leader:
+            if site.agent is not None and site.agent.raft is not None and site.agent.raft.is_leader:
                 return site
         return None
 
@@ -305,60 +303,63 @@ class Trial:
             self.world.network.wake(site)
         return done
 
-    def check(self, written: Collection[str]) -> None:
-        """Run the final checks; `written` has the agents at which the probe writes succeeded."""
+    def check(self) -> None:
+        """Run the final checks."""
+        written, deadline = self.begin_writes(), self.world.now + PROGRESS_SECONDS
+        while len(written) < len(self.sites) and self.world.now < deadline:
+            self.world.run(0.1)
         if len(written) < len(self.sites):
             raise Violation("Progress", f"writes were answered at {list(written)} only")
         agents = [site.agent for site in self.sites.values()]
         assert None not in agents, "all agents are running"
         present = [agent for agent in agents if agent is not None]
-        self.check_servers(present)
+        self.check_servers()
         self.check_copies()
         for agent in present:
             self.check_node(agent)
-        left = [one.id for one in self.observer.truth.sessions()]
+        left = list(self.observer.truth.sessions.rows.scan())
         if left:
             raise Violation("Abandoned", f"{left} are {CALM_SECONDS} s old, with {TTL} s to live")
         key = unexplained(self.workload.history)
         if key is not None:
             raise Violation("Linearizability", f"nothing explains what was seen of {key}")
 
-    def check_servers(self, agents: list[Agent]) -> None:
+    def check_servers(self) -> None:
         """All servers have the same catalog.
 
-        The leader stores coordinates every few seconds even in a quiet cluster, so its last entry
+        Agents store their coordinates every few seconds even in a quiet cluster, so the last entry
         may still be on the way to the followers.
         """
-        stores = [agent.replica.store for agent in agents if agent.replica is not None]
+        observer = self.observer
         for _ in range(CATCH_UP_MILLISECONDS):
-            if all(store.applied == self.observer.truth.applied for store in stores):
+            if set(observer.positions.values()) == {observer.last_entry}:
                 break
             self.world.run(0.001)
-        for agent in agents:
-            if agent.replica is not None:
-                registry = agent.replica.store
-                if registry.applied != self.observer.truth.applied:
-                    raise Violation("Convergence", f"{agent.name} is at {registry.applied}")
-                self.observer.compare(agent.name, registry)
+        for name in self.lan.servers:
+            if (position := observer.positions.get(name)) != observer.last_entry:
+                raise Violation("Convergence", f"{name} is at {position}")
+            observer.compare(name)
 
     def check_copies(self) -> None:
         """All copies say what the catalog says."""
-        truth = self.observer.truth
+        observer = self.observer
         for (name, what), one in self.workload.subscriptions.items():
             if isinstance(one, Subscription):
-                equal = one.view.instances == truth.lookup(what, healthy=False).instances
+                equal = one.view.instances == observer.instances(what, observer.index)
             else:
-                equal = one.view == truth[KEY_TABLE].items(what)
+                equal = one.view == tuple(observer.truth.keys.entries.starting_with(what).values())
             if not equal:
                 raise Violation("Convergence", f"{name} has another copy of {what}")
 
     def check_node(self, agent: Agent) -> None:
         """The catalog, gossip and the agent say the same of its node."""
-        view = self.observer.truth.node(agent.name)
-        todo = difference(agent.anti_entropy.local, view, outputs=False)
-        zombies = [one for one in todo if isinstance(one, DeregisterService | DeregisterCheck)]
+        view, local = self.observer.node(agent.name), agent.registrar.local
+        todo = difference(local, stored_of(view, local.node.role), outputs=False)
+        zombies = [key for key in todo if local.in_raft(key) is None]
         if todo:
-            raise Violation("Zombie" if zombies else "Lost", f"{agent.name} has yet to do {todo}")
+            raise Violation(
+                "Zombie" if zombies else "Lost", f"{agent.name} has yet to write {todo}"
+            )
         assert view is not None
         if view.health is None or view.health.status is not Status.PASSING:
             raise Violation("Gossip", f"{agent.name} is alive, and {view.health}")

@@ -1,6 +1,6 @@
 """Random values of any attrs class: accepted by its validators, and close to their limits.
 
-The generator reads the fields of a class and tries values from the largest down. So a new request,
+The generator reads the fields of a class and tries values from the largest down. So a new method,
 a new field or another limit needs no change here.
 """
 
@@ -14,14 +14,6 @@ from types import NoneType, UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin
 
 import attrs
-
-from catalog.rpc.codec import Encoded
-from catalog.store.command import Command
-from catalog.registry.transactions import Batch, Transaction
-from catalog.store.write import encode
-from catalog.store.write_groups import GROUP_WRITES_MAX, Writes
-from quorum.machine.session_requests import command_request
-from tests.catalog.stores import COMMANDS
 
 __all__ = ["Extremes", "Impossible"]
 
@@ -65,10 +57,7 @@ class Extremes:
             Impossible: the type's constructor accepted none of many values.
 
         """
-        if kind is Writes:  # each entry needs an envelope of its own
-            entries = self.draw(tuple[Encoded, ...])[:GROUP_WRITES_MAX]
-            return Writes(entries, tuple(command_request(1, 1, 1, b"") for _ in entries))
-        if attrs.has(kind) and kind is not Encoded:
+        if attrs.has(kind):
             return self._instance(kind)
         return self._random.choice(self._candidates(kind))
 
@@ -129,14 +118,9 @@ class Extremes:
             lengths = sorted({longest, random.randint(0, 3), 1, 0}, reverse=True)
             values = [self.draw(arguments[0]) for _ in range(lengths[0])]
             return [tuple(values[:length]) for length in lengths]
-        if origin is Command:
-            return [self.draw(random.choice(COMMANDS))]
-        if origin is Mapping:
+        if origin in (Mapping, dict):
             pairs = [(f"{self.draw(str)[:100]}{n}", self.draw(arguments[1])) for n in range(3)]
             return [dict(pairs[:length]) for length in (3, 1, 0)]
-        if kind is Encoded:
-            command = self.draw(random.choice((*COMMANDS, Batch, Transaction)))
-            return [Encoded(encode(command), command)]
         if not attrs.has(kind):
             raise Impossible(f"there is no case for the type {kind}")
         return [self._instance(kind)]

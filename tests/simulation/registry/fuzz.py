@@ -1,4 +1,4 @@
-"""Send every kind of request with extreme valid values, restart all servers, and compare them.
+"""Call every method with extreme values, restart all servers, and compare them.
 
     python -m tests.simulation registry --fuzz 100000
 
@@ -9,37 +9,39 @@ accept a write, and all must have the same state.
 
 from __future__ import annotations
 
+import inspect
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, get_type_hints
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve, fields, frozen
 
 import catalog
-from catalog import AgentConfig, CatalogError
-from catalog.cluster.operator import RemovePeer
-from catalog.members import ForceLeave, JoinGossip, Leave
+import quorum
+from catalog import AgentConfig, CatalogError, ReadOptions, Refused, Registry
 from catalog.config.access import AccessConfig
-from catalog.features.acl.requests import SetAgentToken
-from catalog.features.local.requests import Hold
-from catalog.rpc.request import Request
-from catalog.store.snapshot_requests import ReadSnapshot, RestoreChunk
-from catalog.store.write import Write
-from tests.catalog.standard import REQUESTS
-from tests.catalog.stores import COMMANDS
+from quorum.objects.commands import marked
 from tests.simulation.registry.extremes import Extremes
 
 __all__ = ["FuzzReport", "fuzz"]
 
 SERVERS: Final = ("a", "b", "web")
 """Names that `Extremes` uses as well, so that requests concern existing nodes."""
-SPARED: Final = (Leave, ForceLeave, JoinGossip, RemovePeer, SetAgentToken, Hold)
-"""Requests that are meant to take servers or their permissions away, and one that never ends."""
+SPARED: Final = {
+    "AgentControl.leave",
+    "AgentStatus.exclude",
+    "AgentTokens.set",
+    "Membership.force_leave",
+    "Membership.join_gossip",
+    "Operator.remove_peer",
+    "Registrar.hold",
+}
+"""Methods that are meant to take servers or their permissions away, and one that never ends."""
 WAIT_SECONDS: Final = 0.01
 """The timeout of blocking queries, in seconds."""
 TOKEN: Final = "management"
@@ -77,57 +79,77 @@ class Faults(logging.Handler):
 async def fuzz(directory: Path, *, requests: int, seed: int = 0) -> FuzzReport:
     """Send this number of requests to three new servers, and restart them."""
     outcomes: Counter[str] = Counter()
-    faults, logger = Faults(), logging.getLogger("catalog")
-    logger.addHandler(faults)
+    faults, loggers = Faults(), [logging.getLogger(name) for name in ("catalog", "quorum")]
+    for logger in loggers:
+        logger.addHandler(faults)
     random = Random(seed)
     try:
         async with _cluster(directory) as agents, trio.open_nursery() as nursery:
+            methods = _methods(agents[0])
             for number in range(CALLERS):
                 extremes = Extremes(Random(random.random()))
-                numbers = range(number, requests, CALLERS)
+                share = [methods[one % len(methods)] for one in range(number, requests, CALLERS)]
                 agent = agents[number % len(agents)]
-                nursery.start_soon(_send, agent.address, extremes, numbers, outcomes)
+                nursery.start_soon(_send, agent.address, extremes, share, outcomes, faults)
         async with _cluster(directory) as agents:
             await agents[0].with_token(TOKEN).put("after the restart", b"")
-            snapshots = await _states(agents)
+            equal = await _are_equal(agents)
     finally:
-        logger.removeHandler(faults)
-    return FuzzReport(outcomes.total(), dict(outcomes), faults.texts, equal=len(snapshots) == 1)
+        for logger in loggers:
+            logger.removeHandler(faults)
+    return FuzzReport(outcomes.total(), dict(outcomes), faults.texts, equal=equal)
 
 
-async def _states(agents: Sequence[Any]) -> set[bytes]:
-    """Return the servers' states at one index; the agents keep writing their checks."""
-    registries = [agent.node.server.db for agent in agents]
+async def _are_equal(agents: Sequence[Any]) -> bool:
+    """Compare the servers' states at one index; the agents keep writing their checks."""
     with trio.fail_after(START_SECONDS_MAX):
-        while len({one.applied for one in registries}) > 1:  # noqa: ASYNC110
+        while len({agent.raft.applied_index for agent in agents}) > 1:  # noqa: ASYNC110
             await trio.sleep(0.01)
-    return {b"".join(one.snapshot()) for one in registries}
+    first, *others = [agent.node.server.replica._session.machine.state for agent in agents]
+    return all(first == other for other in others)
 
 
-async def _send(address: str, extremes: Extremes, numbers: range, outcomes: Counter[str]) -> None:
-    kinds = [kind for kind in REQUESTS if kind not in SPARED]
-    kinds += [Write] * (len(COMMANDS) + 2)  # each type of command is a type of request
-    async with catalog.connect(address) as client:
-        for number in numbers:
-            request = _quick(extremes.draw(kinds[number % len(kinds)]))
+def _methods(agent: catalog.Agent) -> list[Callable[..., Any]]:
+    """Return the methods that an agent offers, and the public ones of the registry's parts."""
+    offered = [one.method for name, one in agent.node.offers.by_name.items() if name not in SPARED]
+    parts = [type(getattr(Registry(), one.name)) for one in fields(Registry)]
+    return offered + [
+        method
+        for part in parts
+        for name, method in vars(part).items()
+        if inspect.isfunction(method) and not name.startswith("_")
+    ]
+
+
+async def _send(
+    address: str,
+    extremes: Extremes,
+    methods: Sequence[Callable[..., Any]],
+    outcomes: Counter[str],
+    faults: Faults,
+) -> None:
+    async with catalog.connect(address, token=TOKEN) as client:
+        for method in methods:
+            is_offered, hints = hasattr(method, "offer"), get_type_hints(method)
+            names = list(inspect.signature(method).parameters)[2 if is_offered else 1 :]
+            arguments = {name: _quick(name, extremes.draw(hints[name])) for name in names}
+            send: Any = client.call if is_offered else client.do if marked(method) else client.read
             try:
-                await client.ask(request)
-            except (CatalogError, ValueError) as error:
+                await send(method, **arguments)
+            except (CatalogError, Refused, ValueError) as error:
                 outcomes[type(error).__name__] += 1
+                is_raised = isinstance(error, quorum.CommandFailed)
+                if is_raised and not isinstance(error, Refused | ValueError):
+                    faults.texts.append(f"{method.__qualname__} has raised {error!r}"[:500])
             else:
                 outcomes["answered"] += 1
 
 
-def _quick(request: Request[Any]) -> Request[Any]:
-    """Return a request for this data centre that does not wait long."""
-    changes: dict[str, Any] = {"datacenter": "", "acl_token": TOKEN}
-    if hasattr(request, "wait"):
-        changes["wait"] = WAIT_SECONDS
-    if isinstance(request, ReadSnapshot):
-        changes["token"] = f"a/{request.token.replace('/', '')}"  # an unknown server is waited for
-    if isinstance(request, RestoreChunk):
-        changes["sha256"] = b""  # a restored snapshot would undo what the others did
-    return evolve(request, **changes)
+def _quick(name: str, value: Any) -> Any:
+    """Return an argument with which the call does not wait long."""
+    if isinstance(value, ReadOptions):
+        return evolve(value, wait=WAIT_SECONDS)
+    return WAIT_SECONDS if name == "wait" else value
 
 
 @asynccontextmanager

@@ -2,67 +2,53 @@
 
 A violation is reported by one of these names:
 
-``Replica``        All servers apply the same commands with the same stamps, return the same
-results, and
-                   have equal snapshots, also after they were restored from snapshots.
-``Once``           No command is applied twice, although its sender repeats it.
-``Stamp``          Stamps never decrease, and are never later than the time of the world.
-``Exclusion``      A key is only acquired while no session holds it. ``Fencing``        The lock
-index of a key only increases, and each value belongs to one session. ``Lock-delay``     After the
-end of its session a key cannot be acquired until the lock-delay is over, by
-                   the stamps and by the clock of the world, across changes of leader and snapshots.
-``TTL``            No session expires earlier than its TTL after the last renewal. ``Registration``
-When a registration or deregistration is acknowledged, the catalog contains it. ``Order``          A
-subscriber's copy never goes back, and receives each change once, without gaps. ``Copy``           A
-subscriber's copy equals the catalog at the copy's index. ``Age``            A result or a copy is
-no older than it says. ``Exception``      There is no other error: no agent stops by itself.
-``Index``          A request that waits for a change returns a change, or ends at its time limit.
+``Replica``       All servers apply the same commands with the same stamps, return the same
+                  results, and have equal states, also after they were restored from snapshots.
+``Once``          No command is applied twice, although its sender repeats it.
+``Stamp``         Stamps never decrease, and are never later than the time of the world.
+``Exclusion``     A key is only acquired while no session holds it.
+``Fencing``       The lock index of a key only increases, and each value belongs to one session.
+``Lock-delay``    After the end of its session a key cannot be acquired until the lock-delay is
+                  over, by the stamps and by the clock of the world, across leaders and snapshots.
+``TTL``           No session expires earlier than its TTL after the last renewal.
+``Registration``  When a registration or deregistration is acknowledged, the catalog contains it.
+``Order``         A subscriber's copy never goes back, and its changes add up to the catalog.
+``Copy``          A subscriber's copy equals the catalog at the copy's index.
+``Age``           A result is no older than it says, and a copy at most `NOTICE_SECONDS` older.
+``Exception``     There is no other error: no agent stops by itself.
+``Index``         The index of a service rises with each change. A request that waits for a change
+                  returns a change, or ends at its time limit. Only an outage ends it earlier.
 
-The reference is another registry, which receives each command when the first server applies it, and
-the history of its contents. The checks do not use the registry's own rules.
+The checks use the history of the tables of the reference (`replicas`), not the registry's rules.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
+from typing import Any
 
 from attrs import define, field, frozen
 
-from catalog.features.kv.commands import PutKey
+import quorum
+from catalog.registry.keys.part import Keys
 from catalog.registry.keys.values import KeyValue
-from catalog.registry.services.values import Instance, Service, View
+from catalog.registry.services.part import Services
+from catalog.registry.services.values import Instance, NodeView, Service, View
 from catalog.registry.sessions.values import SessionRecord
-from catalog.store.command import Applied
-from catalog.store.store import ReplicatedStore
-from quorum.core.messages import Entries
-from tests.catalog.stores import Registry
+from catalog.servers.servers import OUTAGE_SECONDS
+from tests.catalog.stores import Store
+from tests.simulation.registry.replicas import APPLY_SECONDS_MAX, DRIFT, Replicas, Violation
 
 __all__ = ["Invariants", "Violation"]
 
-COMPARED_EVERY = 16
-"""Log entries between two comparisons of complete replicas."""
 SLACK = 0.05
 """Tolerance of time limits in seconds: decisions are applied a little later."""
-HELD_SECONDS_MAX = 10.0
-"""The longest time for which a subscriber's request waits at the server."""
-WAY_SECONDS_MAX = 2.0
-"""The longest time for a request and its answer on the network, without paused processes."""
-APPLY_SECONDS_MAX = 5.0
-"""The longest time from the stamp of an entry until a server applies it."""
-DRIFT = 0.02
-"""The largest difference in speed between two clocks."""
-
-
-class Violation(AssertionError):
-    """A property is violated; `promise` is its name in the list of this module or of `chaos`."""
-
-    def __init__(self, promise: str, detail: str) -> None:
-        super().__init__(f"{promise}: {detail}")
-        self.promise = promise
-        self.detail = detail
+NOTICE_SECONDS = 10.0
+"""A copy counts as current until its watch notices that its server is silent or behind. That takes
+some seconds, and a paused subscriber may get a reply that is as old as its wait."""
 
 
 @define
@@ -94,134 +80,91 @@ class Past:
 class Delay:
     """A lock that its holder lost."""
 
-    until: int
-    """By the stamps, in ms."""
+    until: float
+    """In cluster time."""
     since: float
     seconds: float
 
 
 @define
-class Invariants:
-    """Watches all of one world."""
+class Invariants(Replicas):
+    """Watches the servers and the users of one data centre."""
 
-    now: Callable[[], float]
-    jumps: list[tuple[float, float]] = field(factory=list)
-    """When some clock jumped, and how far."""
-    failure: AssertionError | None = None
-    """The first violation that was found where no exception may be raised."""
-    truth: Registry = field(factory=Registry)
-    counts: Counter[str] = field(factory=Counter)
     services: dict[str, Past] = field(factory=lambda: defaultdict(Past))
     keys: dict[str, Past] = field(factory=lambda: defaultdict(Past))
-    restorations: list[float] = field(factory=list)
-    _log: dict[int, tuple[int, bytes, Applied]] = field(factory=dict)
+    writes: Counter[str] = field(factory=Counter)
+    """How often `Keys.put` was applied to each key."""
+    _rows: object = None
+    _entries: dict[str, KeyValue] = field(factory=dict)
     _appended: dict[tuple[str, bytes], int] = field(factory=dict)
-    _first: tuple[int, float] | None = None
-    _sessions: dict[str, SessionRecord] = field(factory=dict)
+    _living: dict[str, SessionRecord] = field(factory=dict)
     _renewed: dict[str, float] = field(factory=dict)
     _destroying: dict[str, None] = field(factory=dict)
     _delays: dict[str, Delay] = field(factory=dict)
     _locks: dict[str, int] = field(factory=dict)
     _tokens: dict[tuple[str, int], str] = field(factory=dict)
 
-    # Applied entries.
+    def node(self, name: str) -> NodeView | None:
+        """Return a node as the catalog has it now."""
+        return Store(self.truth).read(Services.node, name).value
 
-    def applied(
-        self, name: str, entries: Entries, answers: Sequence[Applied], registry: Registry
-    ) -> None:
-        """Check the entries that a server has applied."""
-        rows = zip(entries.stamps, entries.payloads, answers, strict=True)
-        for index, (stamp, payload, answer) in enumerate(rows, entries.first):
-            known = self._log.get(index)
-            if known is None:
-                (ours,) = self.truth.apply(entries.slice(index, index + 1))
-                known = self._log[index] = stamp, payload, ours
-                self._check_once(index)
-                self._check_stamp(index, stamp)
-                self._look(index, stamp)
-            if known[:2] != (stamp, payload):
-                raise Violation("Replica", f"{name} applied another command at {index}")
-            if known[2] != answer:
-                raise Violation("Replica", f"{name} answered {answer}, not {known[2]}")
-        if registry.applied == self.truth.applied and entries.last % COMPARED_EVERY == 0:
-            self.compare(name, registry)
+    # Applied commands.
 
-    def payloads(self) -> Iterator[bytes]:
-        """All commands that were applied, once each."""
-        return (payload for _, payload, _ in self._log.values())
-
-    def restored(self) -> None:
-        """Note that a server has restored a snapshot, which wakes its waiting readers."""
-        self.restorations.append(self.now())
-        self.counts["snapshots restored"] += 1
-
-    def jumped(self, seconds: float) -> None:
-        """Some machine's clock jumped ahead."""
-        self.jumps.append((self.now(), seconds))
-
-    def compare(self, name: str, registry: ReplicatedStore) -> None:
-        """Compare a whole replica with the reference registry."""
-        if b"".join(registry.snapshot()) != self.truth.to_bytes():
-            raise Violation("Replica", f"{name} differs at {registry.applied}")
-
-    def _check_once(self, index: int) -> None:
-        """Check the last entry. Each compare-and-set of the workload has a value of its own."""
-        ((command, _),) = self.truth.last_commands
-        if isinstance(command, PutKey) and command.cas is not None:
-            first = self._appended.setdefault((command.key, command.value), index)
-            if first != index:
-                raise Violation("Once", f"the command of entry {first} is applied again at {index}")
-
-    def _check_stamp(self, index: int, stamp: int) -> None:
-        now, clock = self.now(), self.truth.clock
-        if stamp < clock:
-            raise Violation("Stamp", f"entry {index} has {stamp}, after {clock}")
-        if self._first is None:
-            self._first = stamp, now
-        first, then = self._first
-        # The first entry was stamped at most a moment before it was applied.
-        most = (now - then) * (1 + DRIFT) + APPLY_SECONDS_MAX + self._ahead(0.0)
-        if stamp - first > most * 1000:
-            raise Violation("Stamp", f"{stamp - first} ms passed in {now - then:.3f} s")
-
-    def _ahead(self, since: float) -> float:
-        return sum(seconds for at, seconds in self.jumps if at >= since)
-
-    def _look(self, index: int, stamp: int) -> None:
-        """Note what an entry changed."""
-        now = self.now()
+    def look(self, call: quorum.Call) -> None:
+        """Note what a command has changed."""
+        self.index, now = call.at.index, self.now()
+        if call.method is Keys.put:
+            self._check_once(**call.arguments)
+        self._look_at_services(now)
         ended = self._ended(now)
-        for table, kind, name in sorted(self.truth.drain()):
-            if (table, kind) == ("services", "service"):
-                view = self.truth.lookup(name, healthy=False)
-                self.services[name].note(index, now, view.instances)
+        before, self._entries = self._entries, self.truth.keys.entries.scan()
+        for key in {**before, **self._entries}:
+            if (old := before.get(key)) is not (new := self._entries.get(key)):
+                self._lock(key, old, new, call.at.time, ended)
+                self.keys[key].note(self.index, now, new)
+
+    def _check_once(self, key: str, value: bytes, cas: int | None = None, **_: Any) -> None:
+        """Each compare-and-set of the workload has a value of its own."""
+        self.writes[key] += 1
+        if cas is not None:
+            first = self._appended.setdefault((key, value), self.index)
+            if first != self.index:
+                raise Violation("Once", f"command {first} is applied again at {self.index}")
+
+    def _look_at_services(self, now: float) -> None:
+        nodes, rows = self.truth.services.node_rows.scan(), self.truth.services.instance_rows.scan()
+        if self._rows == (nodes, rows):
+            return
+        self._rows = nodes, rows
+        found: dict[str, tuple[Instance, ...]] = dict.fromkeys(self.services, ())
+        for row in rows.values():
+            found[row.service.name] = (*found.get(row.service.name, ()), nodes[row.node].join(row))
+        for name, instances in found.items():
+            if instances != self.instances(name, self.index):
+                self.services[name].note(self.index, now, instances)
                 self.counts["changes of services"] += 1
-            elif (table, kind) == ("keys", "key"):
-                entry = self.truth.get(name)
-                old = self.keys[name].at(index, None)
-                assert old is None or isinstance(old, KeyValue)
-                self._lock(name, old, entry, stamp, ended)
-                self.keys[name].note(index, now, entry)
+                if (index := Store(self.truth).read(Services.lookup, name).index) != self.index:
+                    raise Violation("Index", f"{name} has changed at {self.index}, but has {index}")
 
     def _ended(self, now: float) -> dict[str, SessionRecord]:
-        sessions = {session.id: session for session in self.truth.sessions()}
-        ended = {one.id: one for one in self._sessions.values() if one.id not in sessions}
-        for begun in sessions.keys() - self._sessions.keys():
+        sessions = self.truth.sessions.rows.scan()
+        ended = {one.id: one for one in self._living.values() if one.id not in sessions}
+        for begun in sessions.keys() - self._living.keys():
             self._renewed.setdefault(begun, now)
-        self._sessions = sessions
+        self._living = sessions
         for session in ended.values():
             self.counts["sessions ended"] += 1
             self._check_end(session, now)
         return ended
 
     def _check_end(self, session: SessionRecord, now: float) -> None:
-        node = self.truth.node(session.node)
+        node = self.node(session.node)
         is_lost = bool(session.checks) or node is None
         if session.id in self._destroying or session.ttl is None or is_lost:
             return
         self.counts["sessions expired"] += 1
         since = self._renewed[session.id]
-        least = session.ttl - max(0.0, self._ahead(since) - session.ttl) - SLACK
+        least = session.ttl - max(0.0, self.ahead(since) - session.ttl) - SLACK
         if now - since < least:
             text = (
                 f"{session.id} of {session.ttl} s ended {now - since:.3f} s after its last renewal"
@@ -233,7 +176,7 @@ class Invariants:
         key: str,
         old: KeyValue | None,
         new: KeyValue | None,
-        stamp: int,
+        stamp: float,
         ended: dict[str, SessionRecord],
     ) -> None:
         holder, heir = (one.session if one is not None else "" for one in (old, new))
@@ -241,7 +184,7 @@ class Invariants:
             return
         if holder in ended:
             delay = ended[holder].lock_delay
-            self._delays[key] = Delay(stamp + round(delay * 1000), self.now(), delay)
+            self._delays[key] = Delay(stamp + delay, self.now(), delay)
         elif holder and heir:
             raise Violation("Exclusion", f"{key} went from {holder} to {heir}")
         if not heir or new is None:
@@ -254,7 +197,7 @@ class Invariants:
         if past is not None:
             waited = self.now() - past.since
             # The delay begins at its entry's stamp, so a jump before that is applied counts too.
-            jumped = self._ahead(past.since - APPLY_SECONDS_MAX)
+            jumped = self.ahead(past.since - APPLY_SECONDS_MAX)
             least = past.seconds * (1 - DRIFT) - jumped - 2.0
             if stamp < past.until or waited < least:
                 text = f"{key} was free after {waited:.3f} s of {past.seconds} s"
@@ -305,32 +248,27 @@ class Invariants:
         if view.instances != self.instances(view.name, view.index):
             raise Violation("Copy", f"{who} has {view.name} at {view.index}: {view.instances}")
         past = self.services[view.name]
-        self.aged(f"{who}: {view.name}", past, view.index, age, at=self.now())
+        self.aged(f"{who}: {view.name}", past, view.index, age + NOTICE_SECONDS, at=self.now())
 
-    def changed(self, who: str, name: str, before: int, index: int) -> None:
-        """Check a change that a subscriber received after the one with index `before`."""
-        indexes = self.services[name].indexes
-        place = bisect_right(indexes, before)
-        if index < before or (index > before and indexes[place : place + 1] != [index]):
-            raise Violation("Order", f"{who} was told of {index} after {before}: {indexes[-9:]}")
+    def told(self, who: str, name: str, instances: Iterable[Instance], index: int) -> None:
+        """Check the sum of all that a subscriber has received up to an index."""
+        if tuple(sorted(instances, key=lambda one: one.key)) != self.instances(name, index):
+            raise Violation("Order", f"the changes that {who} got are not {name} at {index}")
 
     def aged(self, who: str, past: Past, index: int, age: float, *, at: float) -> None:
         """Check the age that was claimed for a result with this index."""
         if age == inf:
             return
-        moment = at - age * (1 + DRIFT) - SLACK
-        # After a clock jump a server overstates how long it held the request, which hides the
-        # transit time.
-        jumped = min(self._ahead(moment - HELD_SECONDS_MAX), WAY_SECONDS_MAX)
-        least = past.seen_by(moment - jumped)
+        least = past.seen_by(at - age * (1 + DRIFT) - SLACK)
         if index < least:
             raise Violation("Age", f"{who} as of {index} says {age:.3f} s, and lacks {least}")
 
-    def waited(self, since: float, after: int, index: int, seconds: float) -> None:
-        """Check the result and duration of a blocking query for an index above `after`."""
-        woken = any(at >= since for at in self.restorations) or self._ahead(since) > 0
-        if index <= after and not woken and self.now() - since < seconds * (1 - DRIFT) - SLACK:
-            raise Violation("Index", f"no news after {after}, in {self.now() - since:.3f} s")
+    def waited(self, since: float, after: int, index: int, seconds: float, *, lost: bool) -> None:
+        """Check a blocking query for an index above `after`; `lost`: its copy has had no server."""
+        took = self.now() - since + self.ahead(since)
+        least = min(seconds, OUTAGE_SECONDS) if lost else seconds
+        if index <= after and took < least * (1 - DRIFT) - SLACK:
+            raise Violation("Index", f"no news after {after}, in {took:.3f} s")
 
     def held(self, who: str, entries: Sequence[KeyValue], prefix: str, index: int) -> None:
         """Check a subscriber's copy of the keys with a prefix at an index."""

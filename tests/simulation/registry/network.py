@@ -1,19 +1,19 @@
-"""The network between the processes: datagrams, requests with their answers, and Raft messages.
+"""The network between the processes: its links, and the messages of Raft; `ports` has the rest.
 
 It delays, loses and duplicates datagrams, and can be cut in one or both directions. A paused
-process receives its messages when it continues. Requests behave as those of `catalog.rpc`: a
-request arrives or not, and without an answer its caller does not know which.
+process receives its messages when it continues.
 
 All data centres use the same private addresses, as in real life: an address from one data centre
 finds the wrong machine in another. Servers also have public addresses.
 
-The encoding of messages, TLS and the listener are not part of the simulation. Other tests cover
-them with random input and real sockets.
+TLS, the listener and the encoding of Raft's messages are not part of the simulation. Other tests
+cover them with random input and real sockets.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, Protocol
@@ -21,25 +21,20 @@ from typing import Any, Protocol
 import trio
 from attrs import define, field
 
-from catalog.rpc import connections
-from catalog.port.connections import DIAL_SECONDS_MAX
-from catalog.port.errors import ConnectionLost, Unreachable, fault_of, raised
-from catalog.rpc.request import Push, Request, Streaming
-from catalog.port.serving import Dispatch
-from catalog.unchecked import evolve_unchecked
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot
+from quorum.errors import QuorumError
 from quorum.net.link import FindsCluster, Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorumkit.addresses import Address
 from tests.simulation.registry.loops import Process
 
-__all__ = ["Connections", "Line", "Link", "Machine", "Network", "Way", "address_of", "id_of"]
+__all__ = ["Link", "Machine", "Network", "Way", "address_of", "id_of"]
 
 PORT = 8300
-KNOWN_CONNECTION = 0.5
-"""The probability that a caller has a connection already, and sends into a link that is cut."""
+SNAPSHOT_SECONDS = 10.0
+"""The time after which the sender of a snapshot gives up."""
 
 
 class Machine(Protocol):
@@ -50,8 +45,8 @@ class Machine(Protocol):
     process: Process | None
     receiver: Receiver | None
     """Its Raft server, while that runs."""
-    handlers: dict[Address, Dispatch]
-    """The functions that answer requests, by address, while the process runs."""
+    listeners: dict[Address, Any]
+    """The ports for calls, by address, while the agent serves them."""
     ports: dict[Address, Any]
     """The ports for gossip, by address, while the process runs."""
 
@@ -96,7 +91,7 @@ class Way:
     cuts: dict[tuple[str, str], None] = field(factory=dict)
     """Between which machines nothing passes."""
     packets: int = 0
-    """The number of gossip packets, including lost ones."""
+    """The number of packets of gossip and of calls, including lost ones."""
     bytes: int = 0
     """The size of these packets, with headers."""
 
@@ -109,7 +104,7 @@ class Way:
         self.delay, self.loss, self.repeats = self.usual_delay, self.usual_loss, 0.0
 
     def count(self, size: int, headers: int, packets: int = 1) -> None:
-        """Note that gossip sent something."""
+        """Note that something was sent."""
         self.packets += packets
         self.bytes += size + packets * headers
 
@@ -175,13 +170,6 @@ class Network:
         process = self.machines[target].process
         self.after(self.pause(source, target), self._arrive, source, target, process, act)
 
-    def in_order(self, source: str, target: str, due: float, act: Callable[[], object]) -> float:
-        """Deliver after what was due before; return when, in seconds of the world."""
-        due = max(due + 1e-6, self.true() + self.pause(source, target))
-        process = self.machines[target].process
-        self.after(due - self.true(), self._arrive, source, target, process, act)
-        return due
-
     def datagram(self, source: str, target: str, act: Callable[[], object]) -> None:
         """Deliver a datagram, which may be lost or duplicated."""
         way = self.way(source, target)
@@ -200,146 +188,12 @@ class Network:
             self.wake(machine)
 
 
-@define(eq=False)
-class _Answer:
-    """A pending call."""
-
-    changed: trio.Event = field(factory=trio.Event)
-    done: bool = False
-    value: Any = None
-    error: Exception | None = None
-    partials: list[Any] = field(factory=list)
-    """The partial results that were sent. As with TCP, one that arrives brings all before it."""
-    arrived: int = 0
-    taken: int = 0
-
-    def arrive(self, count: int) -> None:
-        self.arrived = max(self.arrived, count)
-        self.changed.set()
-
-    def settle(self, value: Any, error: Exception | None) -> None:
-        self.value, self.error, self.done = value, error, True
-        self.arrive(len(self.partials))
-
-    async def wait(self, push: Push | None) -> None:
-        """Wait up to a second for anything to arrive, and pass on the partial results."""
-        with trio.move_on_after(1.0):
-            await self.changed.wait()
-        self.changed = trio.Event()
-        while push and self.taken < self.arrived:
-            await push(self.partials[self.taken])
-            self.taken += 1
-
-
-class Line:
-    """The outgoing calls of one process."""
-
-    def __init__(self, network: Network, source: str) -> None:
-        self._network = network
-        self._source = source
-
-    async def call(
-        self,
-        target: str,
-        work: Callable[..., Awaitable[Any]],
-        *,
-        timeout: float,
-        push: Push | None = None,
-    ) -> Any:
-        """Have some work done there, and return its value or raise its error.
-
-        `work` takes the machine, and with `push` also a function that sends partial results to it.
-
-        Raises:
-            Unreachable: it was not begun.
-            ConnectionLost: that is not known.
-
-        """
-        network, answer = self._network, _Answer()
-        machine = network.machines.get(target)
-        life = None if machine is None else machine.process
-        known = network.random.random() < KNOWN_CONNECTION
-        if machine is None or life is None or not (known or network.reaches(self._source, target)):
-            is_silent = machine is None or not network.reaches(self._source, target)
-            await trio.sleep(DIAL_SECONDS_MAX if is_silent else network.pause(self._source, target))
-            raise Unreachable(f"no agent was reached at {target}")
-        scope = trio.CancelScope()
-        mine = network.machines[self._source].process
-        assert mine is not None
-
-        async def send_partial(value: Any) -> None:
-            answer.partials.append(value)
-            if network.machines[self._source].process is mine:
-                network.deliver(target, self._source, partial(answer.arrive, len(answer.partials)))
-
-        async def there() -> None:
-            value, error = None, None
-            with scope:
-                try:
-                    value = await (work(machine, send_partial) if push else work(machine))
-                except Exception as caught:  # noqa: BLE001 - the caller gets any error
-                    error = caught
-                if network.machines[self._source].process is mine:
-                    network.deliver(target, self._source, partial(answer.settle, value, error))
-
-        begin = partial(network.deliver, self._source, target)
-        begin(lambda: life.nursery.start_soon(there))
-        with trio.move_on_after(timeout):
-            while not answer.done:
-                await answer.wait(push)
-                if machine.process is not life and network.reaches(self._source, target):
-                    break  # its kernel says that there is no such connection
-        if not answer.done or answer.taken < answer.arrived:
-            if machine.process is life:
-                begin(scope.cancel)
-            raise ConnectionLost(f"contact with {target} was lost before it answered")
-        if answer.error is not None:
-            raise answer.error
-        return answer.value
-
-
-class Connections(connections.Connections):
-    """Requests over this network, to agents of one gossip pool."""
-
-    def __init__(self, network: Network, source: str, *, wan: bool) -> None:
-        self._network = network
-        self._source = source
-        self._line = Line(network, source)
-        self._wan = wan
-
-    def in_doubt(self, _address: Address) -> bool:
-        """See `catalog.rpc.Connections.in_doubt`."""
-        return False
-
-    async def fetch(
-        self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
-    ) -> Any:
-        """See `catalog.port.connections.Connections.fetch`."""
-
-        async def answer(machine: Machine, push: Push | None = None) -> Any:
-            handler = machine.handlers.get(address)
-            if handler is None:
-                raise Unreachable("it is only starting")
-            if is_public(address) is not self._wan:
-                raise Unreachable("its handshake names another pool")
-            try:
-                received = evolve_unchecked(request, push=push) if push else request
-                return await handler(received, no_forward=no_forward)
-            except Exception as error:
-                raise raised(*fault_of(error)) from error
-
-        target = self._network.find(self._source, address)
-        push = request.push if isinstance(request, Streaming) else None
-        return await self._line.call(target, answer, timeout=timeout, push=push)
-
-
 class Link(FindsCluster):
     """One server's end of the network, for Raft; see `quorum.net.link.Link`."""
 
     def __init__(self, network: Network, machine: Machine) -> None:
         self._network = network
         self._machine = machine
-        self._line = Line(network, machine.id)
 
     async def run(
         self,
@@ -382,22 +236,31 @@ class Link(FindsCluster):
             for offset in range(0, snapshot.size, CHUNK_BYTES)
         ]
 
-        async def take(machine: Machine) -> None:
-            receiver = machine.receiver
-            if receiver is None:
-                raise ConnectionError("it is only starting")
-            incoming = await receiver.receive_snapshot(message.mark)
-            try:
-                for chunk in chunks:
-                    await incoming.write(chunk)
-                await receiver.snapshot_received(self._machine.name, message, incoming)
-            finally:
-                incoming.discard()
+        network, here, there = self._network, self._machine.id, self._find(to)
+        process, arrived = network.machines[there].process, trio.Event()
+        mine = self._machine.process
 
-        try:
-            await self._line.call(self._find(to), take, timeout=10.0)
-        except (Unreachable, ConnectionLost) as error:
-            raise ConnectionError(str(error)) from error
+        async def take() -> None:
+            if (receiver := network.machines[there].receiver) is None:
+                return
+            with suppress(OSError, QuorumError):
+                incoming = await receiver.receive_snapshot(message.mark)
+                try:
+                    for chunk in chunks:
+                        await incoming.write(chunk)
+                    await receiver.snapshot_received(self._machine.name, message, incoming)
+                finally:
+                    incoming.discard()
+                if self._machine.process is mine:
+                    network.deliver(there, here, arrived.set)
+
+        if process is None:
+            await trio.sleep(network.pause(here, there))
+            raise ConnectionRefusedError(f"{to} does not run")
+        network.deliver(here, there, lambda: process.nursery.start_soon(take))
+        with trio.move_on_after(SNAPSHOT_SECONDS):
+            return await arrived.wait()
+        raise ConnectionError(f"contact with {to} was lost before it answered")
 
     async def find_cluster(self, founders: Sequence[str]) -> None:
         """Find none, because gossip has ruled out an existing cluster before this link runs."""

@@ -23,8 +23,7 @@ import trio
 from attrs import evolve
 
 from catalog import AccessConfig, AgentConfig, Catalog, CatalogError, Service, Status, TtlCheck
-from catalog.features.acl.requests import ChangeAccess
-from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
+from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import Policy, Token
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
@@ -45,7 +44,6 @@ ANSWER_SECONDS: Final = 1.2
 """The limit for the lookup of a gossip service."""
 CALM_SECONDS: Final = 20.0
 OUTAGE_SECONDS: Final = 35.0
-"""It exceeds the time for which a token is cached."""
 
 Find = Callable[[str], Awaitable[bool]]
 """Returns whether a service has an instance in use; raises `CatalogError` if that is not known."""
@@ -134,8 +132,8 @@ class Users:
         root, provider = agent.with_token(ROOT), agent.with_token(TOKEN.secret)
         check = TtlCheck(2.0, status=Status.PASSING)
         steps: tuple[Callable[[], Awaitable[object]], ...] = (
-            partial(root.ask, ChangeAccess(SetPolicy(POLICY))),
-            partial(root.ask, ChangeAccess(SetToken(TOKEN))),
+            partial(root.do, Tokens.set_policy, POLICY),
+            partial(root.do, Tokens.set_token, TOKEN),
             partial(provider.register, Service("stored")),
             partial(provider.register, Service("spread", replication="gossip")),
             partial(provider.register, Service("spread-once", replication="gossip")),
@@ -145,14 +143,14 @@ class Users:
                 partial(provider.register, Service(name, checks=[check], replication=kind))
                 for name, kind in MORTAL.items()
             ),
-            partial(root.ask, ChangeAccess(DeleteToken(TOKEN.accessor))),
+            partial(root.do, Tokens.delete_token, TOKEN.accessor),
         )
         for step in steps:
             await _until_done(step)
         self.is_ready = True
         while not self.is_dying:
             for name in MORTAL:
-                agent.anti_entropy.report(f"service:{name}", Status.PASSING, "")
+                agent.registrar.take_result(f"service:{name}", Status.PASSING, "")
             await trio.sleep(0.5)
 
     async def consume(self, agent: Agent) -> None:

@@ -1,7 +1,7 @@
 """An agent on the simulated network.
 
 `catalog.node.compose` builds it of the same parts as in production: Raft with its driver, gossip
-with its driver, the registry, all tasks of servers and agents. Sockets, TLS and files are models.
+with its driver, the registry, all tasks of servers and agents. Sockets and files are models.
 The bootstrap of the cluster is left out: its three servers know each other from the start.
 """
 
@@ -9,56 +9,40 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import partial
 from random import Random
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
 import trio
-from attrs import define, evolve, field, frozen
+from attrs import define, field, frozen
 
+import catalog
 import quorum
 import quorum.storage
 import rumor
-from catalog import Feature, RunningNode
-from catalog.api import Catalog
+from catalog import AgentConfig, BaseRegistry, RunningNode
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.data_directory import DataDirectory
-from catalog.cluster.members import KnownAgents
-from catalog.config.agent import AgentConfig
-from catalog.features.local import local
-from catalog.node.local.anti_entropy import AntiEntropy
-from catalog.node.local.registrar import Registrar
-from catalog.features.services import SERVICES
-from catalog.node.reconciler import Reconciler
+from catalog.cluster.wan_names import wan_name
 from catalog.node.compose import compose
-from catalog.rpc.request import Request
-from catalog.port.serving import Dispatch
-from catalog.standard import standard_with
-from catalog.store.command import Applied
-from catalog.store.replica import StoreReplica
-from catalog.store.snapshot import Image
-from catalog.wan.pool import Pool
+from catalog.node.local.registrar import Registrar
+from catalog.port.connections import Connections
+from catalog.port.handshake import Handshake
+from catalog.port.offers import Offers
+from catalog.port.serving import Answer, Serving
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, SnapshotMark
-from quorum.machine.state_machine import SnapshotData
+from quorum.machine.state_machine import SnapshotData, StateMachine
 from quorum.net.link import Receiver
 from quorum.storage.memory_storage import MemoryStorage
-from quorumkit.addresses import Address
-from tests.catalog.stores import Registry
+from quorum.trio.observer import OBSERVER
+from quorumkit.addresses import Address, parse_address
+from quorumkit.nursery import background_tasks
 from tests.simulation.registry.loops import Process
-from tests.simulation.registry.network import (
-    Connections,
-    Link,
-    Network,
-    address_of,
-    id_of,
-    is_public,
-)
-from tests.simulation.registry.ports import Port
+from tests.simulation.registry.network import Link, Network, address_of, id_of, is_public
+from tests.simulation.registry.ports import Accepting, Port, dial
+from tests.simulation.registry.replicas import Replicas
 
-__all__ = ["EAGER", "Agent", "Lan", "Site", "Watcher"]
-
-T = TypeVar("T")
+__all__ = ["Agent", "Lan", "Site"]
 
 CLUSTER = "simulated"
 
@@ -83,24 +67,6 @@ class Lan:
         return BootstrapState(name, CLUSTER, self.servers, agreed=True)
 
 
-class Watcher(Protocol):
-    """Observes the state machines of the servers."""
-
-    failure: AssertionError | None
-    """The first violation that was found."""
-
-    def applied(
-        self, name: str, entries: Entries, answers: Sequence[Applied], registry: Registry
-    ) -> None:
-        """Check the entries that a server has applied, and their results."""
-
-    def restored(self) -> None:
-        """Note that a server has restored a snapshot."""
-
-    def jumped(self, seconds: float) -> None:
-        """Note that the clock of a machine jumped ahead."""
-
-
 class Disk(MemoryStorage):
     """A disk that outlives its server's processes; what is written is durable at once."""
 
@@ -114,25 +80,23 @@ class Disk(MemoryStorage):
         await super().save_snapshot(mark, data if isinstance(data, bytes) else b"".join(data))
 
 
-class WatchedMachine(Registry):
-    """A registry that reports every step to a watcher."""
+@frozen
+class Observer:
+    """Reports what one server does with its state machine; see `quorum.trio.observer`."""
 
-    def __init__(self, name: str, watch: Watcher, features: Sequence[Feature]) -> None:
-        super().__init__(features)
-        self._name, self._watch = name, watch
+    name: str
+    watch: Replicas
 
-    def apply(self, entries: Entries) -> Sequence[Applied]:
-        """See `Registry.apply`."""
-        answers = super().apply(entries)
+    def applied(self, machine: StateMachine, entries: Entries, results: Sequence[Any]) -> None:
+        """Check entries. An observer must not raise, so the world does that later."""
         try:
-            self._watch.applied(self._name, entries, answers, self)
-        except AssertionError as error:  # a state machine must not raise: the world does so later
-            self._watch.failure = self._watch.failure or error
-        return answers
+            self.watch.applied(self.name, machine, entries, results)
+        except Exception as error:  # noqa: BLE001 - it is raised later
+            self.watch.failure = self.watch.failure or error
 
-    def _install(self, image: Image) -> None:
-        super()._install(image)
-        self._watch.restored()
+    def restored(self, machine: StateMachine, index: int) -> None:
+        """Note a snapshot."""
+        self.watch.restored(self.name, machine, index)
 
 
 @define
@@ -149,10 +113,17 @@ class SimulatedDataDirectory(DataDirectory):
 class Sockets:
     """The transports of an agent at one address; see `catalog.port.network`."""
 
-    incoming = waiting = 0
+    expects_call = False
+    """A sole founder starts at once."""
 
-    def __init__(self, site: Site, address: Address) -> None:
-        self.connections = Connections(site.network, site.id, wan=is_public(address))
+    def __init__(self, site: Site, address: Address, nursery: trio.Nursery, random: Random) -> None:
+        config = site.config
+        handshake = Handshake(config.cluster, config.name, config.datacenter)
+        if is_public(address):
+            name = wan_name(config.name, config.datacenter)
+            handshake = Handshake(config.pool_wan, name, config.datacenter)
+        self.connections = Connections(nursery, handshake, random=random, open_stream=self._dial)
+        self.serving = Serving(handshake)
         self._site = site
         self._port = Port(site.network, site, address)
 
@@ -165,25 +136,20 @@ class Sockets:
         ) as gossip:
             yield gossip
 
-    @property
-    def expects_call(self) -> bool:
-        """False: a sole founder starts at once."""
-        return False
-
     def open_links(self) -> Link:
         """See `Network.open_links`."""
         return Link(self._site.network, self._site)
 
-    async def serve(self, answer: Dispatch, _kinds: object) -> None:
+    async def serve(self, answer: Answer, offers: Offers) -> None:
         """See `Network.serve`."""
-        self._site.handlers[self._port.address] = answer
-        await trio.sleep_forever()
+        listener = self._site.listeners[self._port.address] = Accepting()
+        async with trio.open_nursery() as nursery:
+            while True:
+                nursery.start_soon(self.serving.serve, answer, offers, await listener.accept())
 
-
-EAGER = standard_with(
-    local(sync_interval=5.0), evolve(SERVICES, on_server=[partial(Reconciler, interval=5.0)])
-)
-"""The standard features, with intervals that make everything happen often."""
+    async def _dial(self, where: str) -> trio.abc.Stream:
+        site, to = self._site, parse_address(where)
+        return await dial(site.network, site, to, lambda machine: machine.listeners.get(to))
 
 
 @define(eq=False)
@@ -194,12 +160,11 @@ class Site:
     lan: Lan
     network: Network
     config: AgentConfig
-    watch: Watcher
-    features: Sequence[Feature] = EAGER
+    watch: Replicas
     process: Process | None = None
     agent: Agent | None = None
     receiver: Receiver | None = None
-    handlers: dict[Address, Dispatch] = field(factory=dict)
+    listeners: dict[Address, Accepting] = field(factory=dict)
     ports: dict[Address, Port] = field(factory=dict)
     frozen_until: float = 0.0
     """In the world's time."""
@@ -228,35 +193,32 @@ class Site:
     @property
     def peers(self) -> Mapping[str, rumor.Member]:
         """The members of the WAN gossip pool that it knows."""
-        pool = None if self.agent is None else self.agent.pool
+        pool = None if self.agent is None else self.agent.node.pool
         return {} if pool is None else pool.gossip.members
 
     def forget(self) -> None:
         """Drop the agent after its process has ended."""
         self.agent = None
-        self.handlers.clear()
+        self.listeners.clear()
 
     async def main(self, _process: Process) -> None:
         """Run the agent until it is killed, or has left."""
         random = Random(self.network.random.getrandbits(64))
-        wan = Sockets(self, address_of(self.name, self.datacenter)) if self.joined else None
-        async with (
-            compose(
-                self.config,
-                self.features,
-                Sockets(self, address_of(self.name)),
-                SimulatedDataDirectory(None, self.lan.bootstrap_state(self.name), self.disk),
-                wan=wan,
-                random=random,
-                machine=partial(WatchedMachine, self.name, self.watch),
-            ) as composed,
-            trio.open_nursery() as nursery,
-        ):
-            self.agent = agent = Agent(self, composed, nursery, random)
-            for script in self.scripts:
-                nursery.start_soon(script, agent)
-            await agent.left.wait()
-            nursery.cancel_scope.cancel()
+        home = SimulatedDataDirectory(None, self.lan.bootstrap_state(self.name), self.disk)
+        registry: BaseRegistry = self.watch.registry_type()
+        OBSERVER.set(Observer(self.name, self.watch))
+        async with background_tasks() as nursery:
+            lan, wan = Sockets(self, address_of(self.name), nursery, random), None
+            if self.joined:
+                wan = Sockets(self, address_of(self.name, self.datacenter), nursery, random)
+            async with (
+                compose(self.config, registry, lan, home, wan=wan, random=random) as node,
+                background_tasks() as users,
+            ):
+                self.agent = agent = Agent(self, node, users)
+                for script in self.scripts:
+                    users.start_soon(script, agent)
+                await agent.left.wait()
 
     @property
     def joined(self) -> bool:
@@ -264,53 +226,21 @@ class Site:
         return self.config.bind_wan is not None
 
 
-class Agent(Catalog):
+class Agent(catalog.Agent):
     """The agent of one process, with what its users and observers need to know of it."""
 
-    is_remote = False
-
-    def __init__(
-        self, site: Site, composed: RunningNode, nursery: trio.Nursery, random: Random
-    ) -> None:
-        self.site = site
-        self.name = composed.name
-        self.left = composed.left
+    def __init__(self, site: Site, node: RunningNode, users: trio.Nursery) -> None:
+        super().__init__(node)
+        self.site, self.nursery = site, users
         self.leaving = False
-        self.nursery = nursery
-        self.random = random
-        self._composed = composed
-
-    async def ask(self, request: Request[T]) -> T:
-        """See `Catalog.ask`."""
-        return await self._composed.ask(request)
 
     async def leave(self) -> None:
         """See `catalog.Agent.leave`."""
         self.leaving = True
-        await self._composed.leave()
+        await super().leave()
 
     @property
-    def raft(self) -> quorum.Server | None:
-        """Its Raft server, once that runs."""
-        return self._composed.raft
-
-    @property
-    def anti_entropy(self) -> AntiEntropy:
+    def registrar(self) -> Registrar:
         """The services and checks that are registered with it."""
-        return self._composed.part(Registrar).anti_entropy
-
-    @property
-    def agents(self) -> KnownAgents:
-        """The agents that it knows."""
-        return self._composed.agents
-
-    @property
-    def pool(self) -> Pool | None:
-        """Its place in the WAN gossip pool."""
-        return self._composed.pool
-
-    @property
-    def replica(self) -> StoreReplica | None:
-        """Its copy of the registry, if it is a server."""
-        server = self._composed.server
-        return None if server is None else server.replica
+        assert self.node.registrar is not None, "the registry has services"
+        return self.node.registrar

@@ -3,8 +3,7 @@
 Each user is a task in the process of its agent, and ends with it. It reports its observations to
 `invariants`, or adds them to the history that is checked for linearizability at the end.
 
-Users of another data centre do the same through their own agent (`Guest`), with the same
-guarantees.
+Users of another data centre do the same through their own agent, with the same guarantees.
 """
 
 from __future__ import annotations
@@ -19,18 +18,16 @@ import trio
 from attrs import define, field
 
 from catalog import Subscription
-from catalog.api import ScopedCatalog
-from catalog.errors import CatalogError, Unavailable
-from catalog.features.kv.queries import Get
-from catalog.features.kv.subscription import KeySubscription
+from catalog.client.key_subscription import KeySubscription
+from catalog.errors import CatalogError, Refused, Unavailable
+from catalog.registry.keys.part import Keys
 from catalog.registry.keys.values import KeyValue
 from catalog.registry.services.checks import TtlCheck
-from catalog.registry.services.values import Change, Service, View
-from catalog.features.sessions.table import CreateSession
+from catalog.registry.services.values import ChangeKind, Instance, Service, View
+from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import SessionRecord
-from catalog.rpc.request import Consistency
-from catalog.store.command import Refused
-from catalog.store.write import Write
+from catalog.servers.options import CURRENT, Consistency, ReadOptions
+from catalog.servers.servers import OUTAGE_SECONDS
 from tests.simulation.raft.world.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.site import Agent, Site
@@ -48,21 +45,6 @@ WAIT = 2.0
 LOCKS = ("lock/a", "lock/b")
 TTL = 6.0
 LOCK_DELAY = 3.0
-
-
-class Guest(ScopedCatalog):
-    """The catalog of another data centre, as a user at an agent has it."""
-
-    leaving = False
-
-    def __init__(self, agent: Agent, datacenter: str) -> None:
-        super().__init__(agent, datacenter=datacenter)
-        self.site = agent.site
-        self.random = agent.random
-        self.nursery = agent.nursery
-
-
-User = Agent | Guest
 
 
 @define
@@ -129,26 +111,35 @@ class Workload:
             except CatalogError:
                 self.observer.counts["registrations that waited"] += 1
 
-    def follower(self, name: str) -> Callable[[User], Awaitable[None]]:
+    def follower(self, name: str) -> Callable[[Agent], Awaitable[None]]:
         """Return a user that subscribes to a service and checks each update."""
 
-        async def follow(agent: User) -> None:
+        async def follow(agent: Agent) -> None:
             async with agent.subscribe(name) as one:
                 self.subscriptions[agent.site.id, name] = one
                 agent.nursery.start_soon(self._watch_copy, agent, one)
-                before = 0
+                copy: dict[object, Instance] = {}
+                who, before = agent.site.id, 0
                 async for news in one:
-                    match news:
-                        case View():
-                            before = news.index
-                        case Change():
-                            self.observer.changed(agent.site.id, name, before, news.index)
-                            self.observer.counts["changes told"] += 1
-                            before = news.index
+                    if news.index < before:
+                        raise Violation("Order", f"{who} was told of {news.index} after {before}")
+                    if news.index > before:
+                        self.observer.told(who, name, copy.values(), before)
+                    before = news.index
+                    if isinstance(news, View):
+                        copy = {instance.key: instance for instance in news.instances}
+                        continue
+                    self.observer.counts["changes told"] += 1
+                    if (copy.pop(news.instance.key, None) is None) != (
+                        news.kind is ChangeKind.ADDED
+                    ):
+                        raise Violation("Order", f"{who} was told of {news}")
+                    if news.kind is not ChangeKind.REMOVED:
+                        copy[news.instance.key] = news.instance
 
         return follow
 
-    async def _watch_copy(self, agent: User, one: Subscription) -> None:
+    async def _watch_copy(self, agent: Agent, one: Subscription) -> None:
         """Look at a copy now and then, as those who route by it do."""
         last = 0
         while True:
@@ -159,7 +150,7 @@ class Workload:
             last = view.index
             self.observer.viewed(agent.site.id, view, one.age)
 
-    async def follow_keys(self, agent: User) -> None:
+    async def follow_keys(self, agent: Agent) -> None:
         """Follow the keys under a prefix, and look at each step."""
         async with agent.subscribe_keys("list/") as one:
             self.subscriptions[agent.site.id, "list/"] = one
@@ -170,7 +161,7 @@ class Workload:
 
     # Keys.
 
-    async def write_and_read(self, agent: User) -> None:
+    async def write_and_read(self, agent: Agent) -> None:
         """Append to lists by comparing indexes, and read them in all modes."""
         random = agent.random
         while True:
@@ -190,9 +181,9 @@ class Workload:
             except CatalogError:
                 self.observer.counts["questions unanswered"] += 1
 
-    async def _read(self, agent: User, key: str) -> KeyValue | None:
+    async def _read(self, agent: Agent, key: str) -> KeyValue | None:
         invoked = next(self._order)
-        reply = await agent.ask(Get(key))
+        reply = await agent.query(CURRENT, Keys.get, key)
         seen = values_of(reply.value)
         self.history.append(Operation(key, invoked, next(self._order), None, seen))
         if reply.age != 0.0:
@@ -200,7 +191,7 @@ class Workload:
         self.observer.counts["reads"] += 1
         return reply.value
 
-    async def _append(self, agent: User, key: str) -> None:
+    async def _append(self, agent: Agent, key: str) -> None:
         entry = await self._read(agent, key)
         number = next(self._numbers)
         values = (*values_of(entry), number)
@@ -219,9 +210,9 @@ class Workload:
         self._appends += 1
         self.observer.counts["writes"] += 1
 
-    async def _read_stale(self, agent: User, key: str) -> None:
+    async def _read_stale(self, agent: Agent, key: str) -> None:
         most, invoked = agent.random.choice((None, 0.5, 5.0)), self.world.now
-        reply = await agent.ask(Get(key, consistency=Consistency.STALE, max_stale=most))
+        reply = await agent.query(ReadOptions(Consistency.STALE, max_stale=most), Keys.get, key)
         if most is not None and reply.age > most:
             raise Violation("Age", f"{reply.age} s, of {most} s allowed")
         if reply.value != self.observer.keys[key].at(reply.index, None):
@@ -230,18 +221,21 @@ class Workload:
         self.observer.aged(agent.site.id, past, reply.index, reply.age, at=invoked)
         self.observer.counts["stale reads"] += 1
 
-    async def _wait(self, agent: User, key: str) -> None:
-        after = agent.random.choice((0, self.observer.truth.applied))
-        invoked = self.world.now
-        reply = await agent.ask(Get(key, after=after, wait=WAIT))
-        self.observer.waited(invoked, after, reply.index, WAIT)
+    async def _wait(self, agent: Agent, key: str) -> None:
+        after = agent.random.choice((0, self.observer.index))
+        invoked, began = self.world.now, trio.current_time()
+        with agent._servers.following(0.0, Keys.get, key) as copy:
+            reply = await agent.query(ReadOptions(after=after, wait=WAIT), Keys.get, key)
+        # A query returns early if its copy has had no server for some time.
+        lost = not copy.connected or copy.lost_at >= began + OUTAGE_SECONDS
+        self.observer.waited(invoked, after, reply.index, WAIT, lost=lost)
         if reply.value != self.observer.keys[key].at(reply.index, None):
             raise Violation("Copy", f"{key} at {reply.index} is not {reply.value}")
         self.observer.counts["waits"] += 1
 
     # Locks.
 
-    async def lock(self, agent: User) -> None:
+    async def lock(self, agent: Agent) -> None:
         """Take locks by sessions with a TTL; hold, release, lose or abandon them."""
         while True:
             await trio.sleep(agent.random.uniform(0.5, 3.0))
@@ -251,15 +245,16 @@ class Workload:
                 except CatalogError:
                     self.observer.counts["locks failed"] += 1
 
-    async def _lock(self, agent: User, key: str) -> None:
+    async def _lock(self, agent: Agent, key: str) -> None:
         random = agent.random
         mine = f"{agent.site.id}-{next(self._numbers)}"
         checks = ("serfHealth",) if random.random() < 0.3 else ()
         session = SessionRecord(
             mine, agent.site.name, ttl=TTL, lock_delay=LOCK_DELAY, node_checks=checks
         )
-        applied = await agent.ask(Write(CreateSession(session)))
-        if not applied.ok:
+        try:
+            await agent.do(Sessions.create, session)
+        except Refused:
             return
         try:
             token = await agent.acquire(key, mine)
@@ -279,8 +274,8 @@ class Workload:
             await agent.destroy_session(mine)
 
 
-async def _afar(script: Callable[[User], Awaitable[None]], datacenter: str, agent: Agent) -> None:
-    await script(Guest(agent, datacenter))
+async def _afar(script: Callable[[Agent], Awaitable[None]], datacenter: str, agent: Agent) -> None:
+    await script(agent.at(datacenter))
 
 
 def values_of(entry: KeyValue | None) -> tuple[int, ...]:

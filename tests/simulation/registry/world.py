@@ -13,18 +13,18 @@ and every message is checked.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from heapq import heappop, heappush
 from math import inf
 from random import Random
 from typing import Any
 
-from catalog import Feature
 from catalog.config.agent import AgentConfig
 from quorum.trio.server import simulate_crash
 from tests.simulation.registry.loops import Clock, Process
 from tests.simulation.registry.network import Network, Way
-from tests.simulation.registry.site import EAGER, Lan, Site, Watcher
+from tests.simulation.registry.replicas import Replicas
+from tests.simulation.registry.site import Lan, Site
 
 __all__ = ["World"]
 
@@ -42,8 +42,7 @@ class World:
         random: Random,
         *,
         config: Callable[[str, str], AgentConfig],
-        watchers: Mapping[Lan, Watcher],
-        features: Sequence[Feature] = EAGER,
+        watchers: Mapping[Lan, Replicas],
     ) -> None:
         self.random = random
         self.now = 0.0
@@ -56,7 +55,7 @@ class World:
         for lan, watch in watchers.items():
             network.ways[lan.datacenter, lan.datacenter] = Way()
             for name in (*lan.servers, *lan.clients):
-                site = Site(name, lan, network, config(name, lan.datacenter), watch, features)
+                site = Site(name, lan, network, config(name, lan.datacenter), watch)
                 self.sites[site.id] = site
                 network.add(site)
 

@@ -10,8 +10,7 @@ import pytest
 from attrs import evolve
 
 from apps.agent.tests.simulation.users import AgentWorkload
-from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.request import Answerer
+from catalog import RunningNode
 from catalog_agent.features.queries import failover
 from tests.sabotage.__main__ import main
 from tests.sabotage.registry_runs import RegistryRuns
@@ -31,28 +30,25 @@ def named(test: str) -> Named:
 @broken(across("Crosstalk"))
 def event_fired_locally(patch: pytest.MonkeyPatch) -> None:
     """An agent fires an event for another data centre locally."""
-    is_elsewhere = Dispatcher.is_elsewhere
-    patch.setattr(
-        Dispatcher,
-        "is_elsewhere",
-        lambda dispatcher, request: (
-            request.ANSWERER is not Answerer.AGENT and is_elsewhere(dispatcher, request)
-        ),
-    )
+    answer = RunningNode._answer
+
+    async def sabotaged(node: RunningNode, call: Any) -> Any:
+        is_event = call.offer.name == "UserEvents.fire"
+        return await answer(node, evolve(call, datacenter="") if is_event else call)
+
+    patch.setattr(RunningNode, "_answer", sabotaged)
 
 
-@broken(across("Crosstalk"))
+@broken(named("test_datacenters.py::test_a_query_without_local_instances_fails_over"))
 def origin_not_reported(patch: pytest.MonkeyPatch) -> None:
     """A query reports remote instances as local."""
-    execute = failover.execute
+    fail_over = failover._fail_over
 
-    async def sabotaged(request: Any, **options: Any) -> Any:
-        reply = await execute(request, **options)
-        if reply.value is None:
-            return reply
-        return evolve(reply, value=evolve(reply.value, datacenter=options["datacenter"]))
+    async def sabotaged(local: Any, *ways: Any) -> Any:
+        reply = await fail_over(local, *ways)
+        return evolve(reply, value=evolve(reply.value, datacenter=local.value.datacenter))
 
-    patch.setattr(failover, "execute", sabotaged)
+    patch.setattr(failover, "_fail_over", sabotaged)
 
 
 @broken(named("test_datacenters.py::test_a_query_without_local_instances_fails_over"))
@@ -68,7 +64,8 @@ def failover_not_followed(patch: pytest.MonkeyPatch) -> None:
 )
 def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
     """The history shows events of services and keys that the caller may not read."""
-    patch.setattr("catalog_agent.features.history.requests.is_visible", lambda *_: True)
+    for module in ("part", "server_overview"):
+        patch.setattr(f"catalog_agent.features.history.{module}.is_visible", lambda *_: True)
 
 
 @broken(

@@ -8,21 +8,16 @@ import dns.message
 import trio
 from dns.rcode import Rcode
 
-from catalog import (
-    Catalog,
-    CatalogError,
-)
-from catalog.store.write import Write
+from catalog import Catalog, CatalogError, Refused
 from catalog_agent.dns.server import DnsServer
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.features.events import Events, FireEvent
-from catalog_agent.features.queries.requests import ExecuteQuery
-from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.events import UserEvents
+from catalog_agent.features.queries import Queries, QueryExecution
 from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
-from catalog_agent.registry import FEATURES
+from catalog_agent.registry import AgentRegistry, equip
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.outages import Find, Users
-from tests.simulation.registry.site import EAGER, Agent, Site
+from tests.simulation.registry.site import Agent, Site
 from tests.simulation.registry.wan.workload import WanWorkload
 from tests.simulation.registry.workload import SERVICES
 
@@ -30,13 +25,13 @@ from tests.simulation.registry.workload import SERVICES
 class AgentWorkload(WanWorkload):
     """The users of all data centres also fire events, and execute queries that fail over."""
 
-    FEATURES = (*EAGER, *FEATURES)
+    REGISTRY = AgentRegistry
 
     def install(self) -> None:
         """Start users at all agents."""
         super().install()
         for site in self.borders.world.sites.values():
-            site.scripts += [self.tell, self.listen]
+            site.scripts += [equip, self.tell, self.listen]
             if not site.joined:
                 site.scripts.append(self.find_anywhere)
 
@@ -50,11 +45,11 @@ class AgentWorkload(WanWorkload):
             since, changed = self.borders.world.now, self.borders.changed_at(agent.site, "Reach")
             try:
                 if not is_there:
-                    query = PreparedQuery("anywhere", service)
-                    is_there = (await agent.ask(Write(SetQuery(query)))).ok
+                    await agent.do(Queries.set, PreparedQuery("anywhere", service))
+                    is_there = True
                     continue
-                result = (await agent.ask(ExecuteQuery("anywhere"))).value
-            except CatalogError:
+                result = (await agent.call(QueryExecution.execute, "anywhere")).value
+            except (CatalogError, Refused):
                 self.borders.counts["queries unanswered"] += 1
                 continue
             assert result is not None
@@ -68,7 +63,7 @@ class AgentWorkload(WanWorkload):
             await trio.sleep(agent.random.uniform(10.0, 90.0))
             there = agent.random.choice(list(self.borders.observers))
             try:
-                await agent.at(there).ask(FireEvent("note", there.encode()))
+                await agent.at(there).call(UserEvents.fire, "note", there.encode())
             except CatalogError:
                 self.borders.counts["events not told"] += 1
 
@@ -76,7 +71,7 @@ class AgentWorkload(WanWorkload):
         """Check the received events."""
         while True:
             await trio.sleep(agent.random.uniform(5.0, 20.0))
-            for event in (await agent.ask(Events())).events:
+            for event in (await agent.call(UserEvents.list)).events:
                 self.heard(agent.site, event.payload)
 
     def heard(self, site: Site, payload: bytes) -> None:

@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from catalog.node.gossip_services.view import Published
+from catalog.node.gossip_services.records import Published
 from catalog.registry.services.checks import TtlCheck
 from catalog.registry.services.values import CheckState, Service
-from catalog.rpc.codec import dumps
 from rumor.core import records as rules
 from rumor.core.events import PublishRequested
 from rumor.core.record_set import RecordSet, record_size
@@ -65,7 +64,7 @@ def records(*, nodes: int = 1000, first: int = 0) -> Result:
 
 def _value(port: int) -> bytes:
     check = CheckState.begin("service:web-1", TtlCheck(10.0), "web")
-    return dumps(Published(Service("web", port=port, tags=["v1", "blue"]), (check,)))
+    return Published(Service("web", port=port, tags=["v1", "blue"]), (check,)).encode()
 
 
 def _change(world: World) -> None:

@@ -5,21 +5,20 @@ its own users and for those of others.
 
 ``Autonomy``   A data centre without faults answers writes, default reads and locks soon, even if it
                cannot reach any other.
-``Crosstalk``  No member, log entry or user event of one data centre appears in another. ``Once``
-A write to another data centre happens there and nowhere else: once if it was
+``Crosstalk``  No member, log entry or user event of one data centre appears in another.
+``Once``       A write to another data centre happens there and nowhere else: once if it was
                acknowledged, never if the error says that nothing was written, and never twice.
 ``Detection``  No server considers another one failed while they can exchange messages, directly or
                through a third one.
-``Flapping``   While the links do not change, no failure is reported twice. ``Reach``      When the
-links have worked for a while, every agent can reach every data centre. ``Failover``   A prepared
-query without instances in its own data centre finds those of another one,
-               and names that data centre.
+``Flapping``   While the links do not change, no failure is reported twice.
+``Reach``      When the links have worked for a while, every agent can reach every data centre.
+``Failover``   A prepared query without instances in its own data centre finds those of another
+               one, and names that data centre.
 ``Reunion``    Soon after all links work again, all servers know each other.
 """
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Mapping
 from enum import Enum
@@ -43,7 +42,6 @@ reach a failed one every 30 s."""
 STEADY_SECONDS = 60.0
 """After a change a server may be considered failed although it works again. Each server exchanges
 its list of members with another one every 30 s, and corrects such a mistake then at the latest."""
-MARK = re.compile(rb"once/(dc\d+)/\d+")
 
 
 class Fate(Enum):
@@ -147,7 +145,7 @@ class Borders:
 
     def _look_at(self, site: Site) -> None:
         assert site.agent is not None
-        for name, known in site.agent.agents.known.items():
+        for name, known in site.agent.node.agents.known.items():
             if known.metadata.datacenter != site.datacenter or known.address != address_of(name):
                 raise Violation("Crosstalk", f"{site.id} has {known} among its neighbours")
         for name, peer in site.peers.items():
@@ -161,12 +159,10 @@ class Borders:
         """Check that each marked write was applied as its outcome says."""
         found: Counter[str] = Counter()
         for datacenter, observer in self.observers.items():
-            for payload in observer.payloads():
-                for written in MARK.finditer(payload):
-                    name, named = written[0].decode(), written[1].decode()
-                    if named != datacenter:
-                        raise Violation("Crosstalk", f"{name} was written in {datacenter}")
-                    found[name] += 1
+            for mark in self.fates.keys() & observer.writes.keys():
+                if not mark.startswith(f"once/{datacenter}/"):
+                    raise Violation("Crosstalk", f"{mark} was written in {datacenter}")
+                found[mark] += observer.writes[mark]
         for mark, fate in self.fates.items():
             times = found[mark]
             if times > 1 or (fate is not Fate.UNKNOWN and times != (fate is Fate.DONE)):

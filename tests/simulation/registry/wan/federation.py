@@ -21,13 +21,10 @@ from typing import Self
 from attrs import define, evolve
 
 import rumor
-from catalog.members import JoinGossip
-from catalog.config.agent import AgentConfig
-from catalog.errors import CatalogError
-from catalog.node.compose import CLUSTER
-from catalog.wan.requests import JoinWan
+from catalog import AgentConfig, CatalogError
+from catalog.cluster.membership import Membership
+from catalog.wan.route import Wan
 from quorumkit.addresses import format_address
-from tests.catalog.stores import Registry
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
@@ -115,17 +112,11 @@ class Federation:
     def of(cls, random: Random, datacenters: int, users: type[WanWorkload] = WanWorkload) -> Self:
         """Create this many data centres, with running users."""
         lans = [Lan(f"dc{one}", clients=("c1", "c2")) for one in range(1, datacenters + 1)]
-        observers = {
-            lan.datacenter: Invariants(
-                lambda: world.now, truth=Registry((CLUSTER, *users.FEATURES))
-            )
-            for lan in lans
-        }
+        observers = {lan.datacenter: Invariants(lambda: world.now, users.REGISTRY) for lan in lans}
         world = World(
             random,
             config=partial(config_of, datacenters=datacenters),
             watchers={lan: observers[lan.datacenter] for lan in lans},
-            features=users.FEATURES,
         )
         connect(world, list(observers))
         trials = {
@@ -270,10 +261,8 @@ class Federation:
         """Run the checks that need a quiet network."""
         self.borders.look()
         self.borders.check_marks()
-        done = [trial.begin_writes() for trial in self.trials.values()]
-        self.world.run(chaos.PROGRESS_SECONDS)
-        for trial, written in zip(self.trials.values(), done, strict=True):
-            trial.check(written)
+        for trial in self.trials.values():
+            trial.check()
 
 
 async def join_wrongly(site: Site, other: str) -> None:
@@ -281,6 +270,6 @@ async def join_wrongly(site: Site, other: str) -> None:
     agent = site.agent
     assert isinstance(agent, Agent)
     with suppress(CatalogError):
-        await agent.ask(JoinGossip((format_address(address_of("s1", other)),)))
+        await agent.call(Membership.join_gossip, (format_address(address_of("s1", other)),))
     with suppress(CatalogError):
-        await agent.ask(JoinWan((format_address(address_of("s1")),)))
+        await agent.call(Wan.join, (format_address(address_of("s1")),))

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import ClassVar
 
 import trio
 from attrs import define, field
 
-from catalog import Feature
-from catalog.api import Catalog
-from catalog.errors import CatalogError, Unavailable
-from catalog.features.sessions.table import CreateSession
+from catalog import Catalog, CatalogError, Registry, Unavailable
+from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import SessionRecord
-from catalog.store.write import Write
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
-from tests.simulation.registry.site import EAGER, Agent, Site
+from tests.simulation.registry.site import Agent, Site
 from tests.simulation.registry.wan.borders import Borders, Fate
 
 __all__ = ["WanWorkload"]
@@ -32,8 +29,8 @@ REMOTE_SECONDS = 3.0
 class WanWorkload:
     """The users of all data centres. An application adds those of its own features."""
 
-    FEATURES: ClassVar[Sequence[Feature]] = EAGER
-    """The features of all agents."""
+    REGISTRY: ClassVar[type[Registry]] = Registry
+    """The replicated class of all agents."""
 
     borders: Borders
     stopped: bool = False
@@ -95,7 +92,7 @@ class WanWorkload:
         await catalog.get("any")
 
     async def _lock(self, catalog: Catalog, name: str, node: str) -> None:
-        await catalog.ask(Write(CreateSession(SessionRecord(name, node, lock_delay=0.0))))
+        await catalog.do(Sessions.create, SessionRecord(name, node, lock_delay=0.0))
         await catalog.acquire("any/" + name, name)
         await catalog.destroy_session(name)
 
@@ -128,8 +125,8 @@ class WanWorkload:
 
     async def follow_pool(self, agent: Agent) -> None:
         """Check the failure reports of the WAN pool."""
-        assert agent.pool is not None
-        async with agent.pool.gossip.subscribe() as events:
+        assert agent.node.pool is not None
+        async with agent.node.pool.gossip.subscribe() as events:
             async for event in events:
                 if isinstance(event, Failed):
                     self.borders.failed(agent.site, event.member.name)
