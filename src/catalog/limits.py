@@ -9,7 +9,7 @@ import math
 import re
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Any, Self, TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import Attribute, field
 
@@ -182,17 +182,11 @@ def frozen_mapping(value: Mapping[str, Any]) -> Mapping[str, Any]:
         return MappingProxyType(dict(value))  # mixed key types; the validator reports them
 
 
-class Immutable:
-    """The base of frozen values with a `mapping_field`, which `deepcopy` could not copy."""
-
-    __slots__ = ()
-
-    def __deepcopy__(self, _memo: object) -> Self:
-        return self
-
-
 def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -> Any:
-    """Return a field with a read-only mapping, which is empty by default."""
+    """Return a field with a read-only mapping, which is empty by default.
+
+    `deepcopy` cannot copy it, so derive its class from `quorum.Immutable`.
+    """
     return field(
         factory=dict, kw_only=kw_only, converter=frozen_mapping, validator=validator, hash=False
     )

@@ -7,7 +7,7 @@ release, however strict its validators are. So commands change values with `evol
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 import attrs
@@ -17,6 +17,8 @@ from quorumkit.caching import per_type
 T = TypeVar("T")
 
 _SCALARS = {str, int, float, bool, bytes, type(None)}
+_COLLECTIONS = (tuple, list, set, frozenset)
+_MAPPINGS = (dict, Mapping)  # the test for a `dict` is much faster
 
 
 def evolve_unchecked(original: T, /, **changes: object) -> T:
@@ -34,15 +36,17 @@ def validate(value: Any) -> None:
     kind = value.__class__
     if kind in _SCALARS:
         return
+    parts: Iterable[Any]
     if names := _names(kind):
         attrs.validate(value)
-        value = [getattr(value, name) for name in names]
-    elif isinstance(value, Mapping):
-        value = list(value.values())
-    if isinstance(value, tuple | list | set | frozenset):
-        for part in value:
-            if part.__class__ not in _SCALARS:
-                validate(part)
+        parts = [getattr(value, name) for name in names]
+    elif isinstance(value, _COLLECTIONS):
+        parts = value
+    else:
+        parts = value.values() if isinstance(value, _MAPPINGS) else ()
+    for part in parts:
+        if part.__class__ not in _SCALARS:
+            validate(part)
 
 
 @per_type

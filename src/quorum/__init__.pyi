@@ -61,6 +61,7 @@ from quorum.objects.guarded import Guarded as Guarded
 from quorum.objects.guarded import attachment as attachment
 from quorum.objects.guarded import caller_of as caller_of
 from quorum.objects.guarded import current_call as current_call
+from quorum.objects.immutable import Immutable as Immutable
 from quorum.objects.migrations import migration as migration
 from quorum.objects.replicated_object import Replicated as Replicated
 from quorum.objects.running import NOW as NOW

@@ -1,10 +1,11 @@
-"""Checks of the functions that users give to the library."""
+"""Checks and calls of the functions that users give to the library."""
 
 from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 
 def is_deferred(function: Callable[..., object]) -> bool:
@@ -20,3 +21,27 @@ def signature_of(function: Callable[..., object]) -> inspect.Signature:
 
         return inspect.signature(function, annotation_format=Format.FORWARDREF)
     return inspect.signature(function)
+
+
+class Binder:
+    """Names the arguments of calls, several times faster than `inspect.Signature.bind`."""
+
+    def __init__(self, signature: inspect.Signature) -> None:
+        self._signature, every = signature, signature.parameters.values()
+        self._positional = [one.name for one in every if one.kind is one.POSITIONAL_OR_KEYWORD]
+        self._defaults = {one.name: one.default for one in every}
+        self._required = {one.name for one in every if one.default is one.empty}
+        self._has_only_names = all(
+            one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY) for one in every
+        )
+
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return all arguments by name and in order, with their defaults, or raise TypeError."""
+        given = dict(zip(self._positional, args, strict=False), **kwargs)
+        bound = self._defaults | given
+        has_no_others = len(given) == len(args) + len(kwargs) and len(bound) == len(self._defaults)
+        if self._has_only_names and has_no_others and given.keys() >= self._required:
+            return bound
+        unusual = self._signature.bind(*args, **kwargs)
+        unusual.apply_defaults()
+        return unusual.arguments

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import AsyncIterator, Iterator
 from functools import partial, wraps
+from itertools import product
 from typing import Any
 
 import pytest
 
-from quorumkit.functions import is_deferred
+from quorumkit.functions import Binder, is_deferred
 
 
 def plain() -> Iterator[int]:
@@ -33,3 +35,22 @@ def test_the_kind_of_a_function_is_seen_through_what_wraps_it(function: Any) -> 
     decorated = wraps(function)(lambda: function())  # noqa: PLW0108 - it hides the kind
     for each in function, decorated, partial(function):
         assert is_deferred(each) == (function is not plain)
+
+
+@pytest.mark.parametrize(
+    "function",
+    [lambda a, b=2, *, c=3: None, lambda a, /, *b, **c: None, lambda *, b, a=1: None],
+    ids=["usual", "variadic", "keywords"],
+)
+def test_a_binder_agrees_with_inspect(function):
+    signature = inspect.signature(function)
+    for count, names in product(range(4), ("", "a", "b", "ba", "c", "cab", "ad")):
+        args, kwargs = range(10, 10 + count), {name: name for name in names}
+        try:
+            expected = signature.bind(*args, **kwargs)
+        except TypeError:
+            with pytest.raises(TypeError):
+                Binder(signature).bind(args, kwargs)
+        else:
+            expected.apply_defaults()
+            assert [*Binder(signature).bind(args, kwargs).items()] == [*expected.arguments.items()]

@@ -22,8 +22,9 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeAlias, Type
 
 from attrs import field, frozen
 
-from catalog.errors import ProtocolError
 from catalog.callers import Caller, Need, needs_of
+from catalog.errors import ProtocolError
+from quorumkit.functions import Binder
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -47,6 +48,11 @@ class Offer:
     servers_only: bool
     repeatable: bool
     any_datacenter: bool
+    _binder: Binder = field(init=False, eq=False, repr=False)
+
+    @_binder.default
+    def _new_binder(self) -> Binder:
+        return Binder(self.signature)
 
     @property
     def name(self) -> str:
@@ -55,9 +61,7 @@ class Offer:
 
     def bind(self, args: Any, kwargs: Any) -> dict[str, Any]:
         """Return all arguments of a call by name, with their defaults."""
-        bound = self.signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        return bound.arguments
+        return self._binder.bind(args, kwargs)
 
 
 @frozen

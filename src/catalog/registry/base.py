@@ -7,8 +7,8 @@ from functools import reduce
 from attrs import Factory, define
 
 import quorum
-from catalog.errors import PermissionDenied
 from catalog.callers import needs_of
+from catalog.errors import PermissionDenied
 from catalog.registry.access.part import Tokens
 from catalog.registry.indexes import Indexes
 from catalog.registry.kept import Holders
@@ -44,6 +44,9 @@ class BaseRegistry(quorum.Guarded):
             raise PermissionDenied(f"an argument is invalid: {error}") from None
         self.tokens._check(call, lambda: needs_of(call.method, owner, call.arguments))  # noqa: SLF001 - hidden from clients
         return True
+
+    def _checks_callers(self) -> bool:
+        return "" in self.tokens.modes
 
     def _is_operator(self, caller: str) -> bool:
         return self.tokens._may_manage(caller)  # noqa: SLF001 - hidden from clients

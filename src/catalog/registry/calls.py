@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, TypeVar
 
 import attrs
 from attrs import frozen
 
 import quorum
-from catalog.errors import Refusal, Refused
 from catalog.callers import Caller
+from catalog.errors import Refusal, Refused
 from catalog.unchecked import evolve_unchecked
 
 T = TypeVar("T")
@@ -17,7 +17,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 @frozen
-class Reply(Generic[T_co]):
+class Reply(quorum.Immutable, Generic[T_co]):
     """The result of a query that can block. Readers share it, so do not change its value."""
 
     value: T_co
@@ -40,9 +40,6 @@ class Reply(Generic[T_co]):
         if value is self.value and not caller.filtered:
             return self
         return evolve_unchecked(self, value=value, filtered=self.filtered or caller.filtered)
-
-    def __deepcopy__(self, _memo: object) -> Self:
-        return self  # its value is made of rows, which never change
 
 
 def registry() -> Any:

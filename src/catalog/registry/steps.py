@@ -12,9 +12,9 @@ import attrs
 from attrs import field, frozen
 from attrs.validators import instance_of
 
+from catalog.callers import READ, Need, needs_of
 from catalog.errors import Refusal, Refused
 from catalog.limits import check_index, check_name, check_optional_name
-from catalog.callers import READ, Need, needs_of
 from catalog.registry.calls import check_cas, registry
 from catalog.registry.keys.part import UNKNOWN_KEY, require_holder
 from catalog.registry.keys.values import KeyValue, check_deletion, check_key, check_write
@@ -57,7 +57,8 @@ class _Step:
     def _call(self) -> tuple[Callable[..., Any], object, dict[str, Any]]:
         path, name = self.CALLS.split(".")
         part = getattr(registry(), path)
-        return getattr(type(part), name), part, attrs.asdict(self, recurse=False)
+        arguments = {one.name: getattr(self, one.name) for one in attrs.fields(type(self))}
+        return getattr(type(part), name), part, arguments
 
 
 @frozen
@@ -262,18 +263,19 @@ class DeregisterNode(_CatalogWrite):
     node: str = field(validator=check_name)
 
 
+def _check_raft(_step: object, _attribute: object, service: Service) -> None:
+    if service.replication != RAFT:
+        raise ValueError("a service with gossip replication must be registered with its agent")
+
+
 @frozen
 class RegisterService(_CatalogWrite):
     """Add a service to a known node, or replace it; see `Services.register_service`."""
 
     CALLS = "services.register_service"
     node: str = field(validator=check_name)
-    service: Service = field(validator=instance_of(Service))
+    service: Service = field(validator=[instance_of(Service), _check_raft])
     keep_checks: bool = field(default=False, kw_only=True)
-
-    def __attrs_post_init__(self) -> None:
-        if self.service.replication != RAFT:
-            raise ValueError("a service with gossip replication must be registered with its agent")
 
     def _written(self) -> tuple[Value, ...]:
         return (registry().services.read_instance(self.node, self.service.id),)

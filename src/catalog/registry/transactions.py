@@ -11,8 +11,8 @@ from typing import Final
 from attrs import define, frozen
 
 import quorum
-from catalog.errors import CatalogError, PermissionDenied, Refusal, Refused
 from catalog.callers import Need, needs
+from catalog.errors import CatalogError, PermissionDenied, Refusal, Refused
 from catalog.registry.calls import caller, now, registry
 from catalog.registry.keys.values import KeyValue
 from catalog.registry.steps import Step, Value
@@ -100,12 +100,13 @@ class Transactions:
 
     @needs(_needs_of_all)
     @quorum.command
-    def apply(self, steps: tuple[Step, ...]) -> Outcome:
-        """Carry out all steps, or none."""
+    def apply(self, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:
+        """Carry out all steps, or none. Without `values` a success has no parts: it is faster."""
         try:
-            return self._apply(steps)
+            outcome = self._apply(steps)
         except Aborted as aborted:
             return aborted.outcome
+        return outcome if values else Outcome(outcome.index, ())
 
     @needs(_needs_of_all)
     def read(self, steps: tuple[Step, ...]) -> Outcome:

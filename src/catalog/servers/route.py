@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from random import Random
@@ -46,6 +46,8 @@ class Route:
         self.watches = WaitingRoom()
         """They are sent away when `handle` has another result."""
         self.client: quorum.Client[Any] | None = None
+        self.parts: dict[Hashable, Any] = {}
+        """The results of `Servers.part_with`."""
         self._nursery, self._connect, self._diagnose = nursery, connect, diagnose
         self._opening = trio.Lock()
 

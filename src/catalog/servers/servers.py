@@ -61,6 +61,8 @@ CURRENT_SECONDS: Final = 3.0
 """A server whose state is older than this counts as having no leader."""
 RETRY_SECONDS: Final = 0.25
 """The pause of a watch after an error that waiting may cure."""
+PARTS_MAX: Final = 1024
+"""The handles that a route keeps, each for one method and one token."""
 
 
 @frozen
@@ -84,7 +86,7 @@ class Servers:
 
     def with_token(self, token: str | None) -> Servers:
         """Return the same servers for the holder of another token."""
-        return evolve(self, token=token)
+        return self if token == self.token else evolve(self, token=token)
 
     async def do(
         self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
@@ -184,7 +186,7 @@ class Servers:
     async def _is_unknown(self, index: int) -> bool:
         """Return whether an index is of an earlier cluster, whose data is lost."""
         with trio.move_on_after(OUTAGE_SECONDS), suppress(Unavailable):
-            return index > await self.read(Indexes.latest)
+            return await self.read(Indexes.is_unknown, index)
         return False
 
     async def _call(self, how: str, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -193,7 +195,7 @@ class Servers:
             await trio.lowlevel.checkpoint()  # a replica answers without one
         for attempt in count():
             handle = await route.handle(stale=how == "look_with_age")
-            part = self.part_with(method, handle)
+            part = self.part_with(method, handle, route)
             try:
                 return await getattr(part, how)(method, *args, **kwargs)
             except Refused as error:
@@ -211,8 +213,16 @@ class Servers:
                 raise await _explained(error, route, writes=how == "do") from error
         raise AssertionError("the attempts do not end")
 
-    def part_with(self, method: Callable[..., Any], whole: Handle) -> Any:
+    def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
         """Return the handle of the part that has a method, for this token."""
+        key = method, whole, self.token
+        if (part := route.parts.get(key)) is None:
+            if len(route.parts) >= PARTS_MAX:
+                route.parts.clear()
+            part = route.parts[key] = self._find_part(method, whole)
+        return part
+
+    def _find_part(self, method: Callable[..., Any], whole: Handle) -> Any:
         whole = whole if self.token is None else whole.with_token(self.token)
         choose = _parts_of(self.registry_type).get(method)
         name = getattr(method, "__qualname__", "")
@@ -236,7 +246,8 @@ class Results(AsyncIterator[T], Generic[T]):
     @property
     def connected(self) -> bool:
         """False during an outage, in which the last result may be out of date."""
-        return self._watch is not None and bool(self._watch.connected)
+        watch = self._watch  # another thread may ask, while the trio thread replaces it
+        return watch is not None and bool(watch.connected)
 
     async def __anext__(self) -> T:
         while True:
@@ -264,7 +275,7 @@ class Results(AsyncIterator[T], Generic[T]):
             self._watch = None
             if handle is not route.client:  # so that no result is older than an earlier one
                 await handle.read(nothing)
-            part = self._servers.part_with(self._query, handle)
+            part = self._servers.part_with(self._query, handle, route)
             self._watch = part.watch(self._query, *self._args, **self._kwargs)
             self._handle = handle
         result: T = await anext(self._watch)

@@ -30,6 +30,7 @@ from quorum.machine.state_machine import ServerTraceback
 from quorum.objects.commands import Path
 from quorum.objects.failures import details_of
 from quorum.objects.guarded import Call, Guarded, check_call, is_operator, run_as
+from quorum.objects.immutable import Immutable, LastAnswers
 from quorum.objects.large_results import is_large, is_simulated
 from quorum.objects.object_graph import SCALARS
 from quorum.objects.replicated_object import Replicated, part_of
@@ -61,19 +62,22 @@ class Query:
     caller: str = ""
     """See `Call.caller`."""
     host: str = ""
+    request: bytes = b""
+    """The call as its client has encoded it."""
 
     @property
     def code(self) -> object:
         """Identifies the function. It is the same for all lambdas that one expression makes."""
         return getattr(self.function, "__code__", type(self.function))
 
-    def run(self, state: Any) -> Any:
+    def run(self, last_index: int, state: Any) -> Any:
         """Return the function's result, which may be a part of the state."""
         try:
             part = part_of(state, self.path)
             if not isinstance(state, Guarded):
                 return self.function(part, *self.args, **self.kwargs)
-            call = Call(self.caller, self.path, self.function, self.kwargs, state, host=self.host)
+            called = self.caller, self.path, self.function, self.kwargs
+            call = Call(*called, state, host=self.host, last_index=last_index)
             check_call(call)
             return run_as(call, self.function, part, *self.args, **self.kwargs)
         except Exception as error:
@@ -87,7 +91,11 @@ class Query:
         """Return the result in a form that later commands do not change."""
         if self.encode is not None:
             return self.encode(result)
-        return result if type(result) in SCALARS else deepcopy(result)
+        return result if _needs_no_copy(result) else deepcopy(result)
+
+    def is_slow_to_export(self, result: Any) -> bool:
+        """Return whether `export` should run outside the event loop."""
+        return not (self.encode is None and _needs_no_copy(result)) and is_large(result)
 
 
 class QueryRunner:
@@ -97,6 +105,7 @@ class QueryRunner:
         self.server, self.machine, self._loop = server, machine, loop_of(server)
         self._seconds: dict[Hashable, float] = {}
         """The duration of the last run of each function."""
+        self._last_answers = LastAnswers()
         self._slow_turn = trio.Lock()
         self._offloaded = trio.CapacityLimiter(OFFLOADED_MAX)
         self._is_simulated = is_simulated()
@@ -126,7 +135,7 @@ class QueryRunner:
     def answer_here(self, query: Query) -> Any:
         """Answer in this thread, however long that takes."""
         refuse_if_outvoted(self.server)
-        return query.export(self.machine.look(query.run))
+        return query.export(self.machine.look(partial(query.run, self.machine.number)))
 
     def answer_or_postpone(self, query: Query) -> Any:
         """Answer in the event loop, or raise `Postponed` if that may take long."""
@@ -144,21 +153,31 @@ class QueryRunner:
         if may_be_slow:
             raise Postponed(partial(self._answer_slowly, query))
         result = self._run_timed(query, code)
-        if is_large(result):
+        if (answer := self._last_answers.answer_for(query.request, result)) is not None:
+            return answer
+        if query.is_slow_to_export(result):
             index = self.server.applied_index
             raise Postponed(partial(self._export_large, query, result, index))
-        return query.export(result)
+        return self._keep(query, result, query.export(result))
 
     async def copy(self, answer: Any) -> Any:
         """Return a copy of a result that is already exported."""
+        if _needs_no_copy(answer):
+            return answer
         if not is_large(answer):
             return deepcopy(answer)
         return await trio.to_thread.run_sync(deepcopy, answer, limiter=self._offloaded)
 
+    def _keep(self, query: Query, result: Any, answer: Any) -> Any:
+        """Return an exported result, and remember it if it is for a client."""
+        if query.request:
+            self._last_answers.keep(query.request, result, answer)
+        return answer
+
     def _run_timed(self, query: Query, code: Hashable) -> Any:
         began = perf_counter()
         try:
-            return self.machine.look(query.run)
+            return self.machine.look(partial(query.run, self.machine.number))
         finally:
             self._seconds[code] = perf_counter() - began
 
@@ -171,7 +190,7 @@ class QueryRunner:
                     refuse_if_outvoted(self.server)
                     index = self.server.applied_index
                     result = await _in_thread(self._run_timed, query, query.code)
-                    if not is_large(result):
+                    if not query.is_slow_to_export(result):
                         return query.export(result)
         return await (self.answer(query) if is_quick else self._export_large(query, result, index))
 
@@ -179,6 +198,8 @@ class QueryRunner:
         """Export the result from the state at `index`. If the state is another, run the query."""
         offloader = self._loop.offloader
         async with self._offloaded:
+            if (answer := self._last_answers.answer_for(query.request, result)) is not None:
+                return answer  # an equal call was ahead of this one
             async with self._loop.paused():
                 refuse_if_outvoted(self.server)
                 if index != self.server.applied_index:
@@ -188,10 +209,14 @@ class QueryRunner:
                 data = await offloader.run(partial(query.encode, result))
             try:
                 with suppress(ChildLost):
-                    return await offloader.collect(data)
+                    return self._keep(query, result, await offloader.collect(data))
             except ValueError as error:  # a child process reports only the text of its error
                 raise TypeError(str(error)) from None
         return await self._export_large(query, result, index)  # the offloader now uses a thread
+
+
+def _needs_no_copy(result: object) -> bool:
+    return type(result) in SCALARS or isinstance(result, Immutable)
 
 
 def _in_thread(function: Callable[..., Any], *args: Any) -> Awaitable[Any]:

@@ -4,6 +4,9 @@ The server that gets a call asks the class, after a read barrier and before anyt
 other servers do not ask again. So a denial costs no entry, and the replicas stay equal even if the
 rules read a clock or a file, or differ between two releases.
 
+While the class says that it checks nobody, a write needs no barrier. It is marked in the log, and
+fails there if the class has begun to check its callers meanwhile. So the guarantee is the same.
+
 A client sends its token with each call. The class and the log get only a hash of it, the *caller*.
 """
 
@@ -25,6 +28,9 @@ from quorum.log import log_event
 from quorum.objects.running import NOW, Moment
 
 R = TypeVar("R")
+
+WHILE_OPEN: Final = "?"
+"""Begins the caller of a logged call that is valid only while its object checks nobody."""
 
 
 @frozen
@@ -68,6 +74,13 @@ class Guarded(ABC):
     @abstractmethod
     def _allows(self, call: Call) -> bool:
         """Return whether this call may run."""
+
+    def _checks_callers(self) -> bool:
+        """Return False while `_allows` treats all callers alike, to spare writes a read barrier.
+
+        Unlike the checks, it may depend only on the state, because all servers ask it.
+        """
+        return True
 
     def _is_operator(self, caller: str) -> bool:  # noqa: ARG002 - a default
         """Return whether this caller may read all data and manage the servers."""
@@ -122,6 +135,18 @@ def check_call(call: Call) -> None:
     if call.caller:
         name = ".".join((*call.path, call.method.__name__))
         _require(partial(run_as, call, call.root._allows, call), f"call `{name}`")  # noqa: SLF001 - hidden from clients
+
+
+def is_open(state: object) -> bool:
+    """Return whether this is a guarded object that checks nobody at present."""
+    return isinstance(state, Guarded) and not state._checks_callers()  # noqa: SLF001 - hidden from clients
+
+
+def admitted(state: object, logged: str) -> str:
+    """Return the caller of a logged call; raise `Denied` if it had needed a check after all."""
+    if logged.startswith(WHILE_OPEN) and not is_open(state):
+        raise Denied("the servers have just begun to check callers, so nothing was done: try again")
+    return logged.removeprefix(WHILE_OPEN)
 
 
 def check_operator(state: object, caller: str, host: str = "") -> None:

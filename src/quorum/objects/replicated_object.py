@@ -316,9 +316,11 @@ class Replicated(StateMachine, Generic[S]):
         A field whose class has no data is a part too, because it can only be there for its queries.
         """
         paths = [found.path for found in self._commands.values()]
-        for name in field_names(type(self._initial)) or ():
-            if field_names(type(getattr(self._initial, name, None))) == ():
-                paths.append((name,))
+        paths += [
+            (name,)
+            for name in field_names(type(self._initial)) or ()
+            if field_names(type(getattr(self._initial, name, None))) == ()
+        ]
         return sorted({(), *(path[: end + 1] for path in paths for end in range(len(path)))})
 
     @property

@@ -13,20 +13,19 @@ _UNDO_LOG: Final[ContextVar[list[Callable[[], object]] | None]] = ContextVar("un
 
 def in_transaction(function: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
     """Call a function. If it raises, undo its writes, but not those of an outer transaction."""
-    outer = _UNDO_LOG.get()
-    steps: list[Callable[[], object]] = []
-    token = _UNDO_LOG.set(steps)
+    steps, token = _UNDO_LOG.get(), None
+    if steps is None:
+        token = _UNDO_LOG.set(steps := [])
+    outer_steps = len(steps)
     try:
-        result = function(*args, **kwargs)
+        return function(*args, **kwargs)
     except Exception:
-        for undo in reversed(steps):
-            undo()
+        while len(steps) > outer_steps:
+            steps.pop()()
         raise
     finally:
-        _UNDO_LOG.reset(token)
-    if outer is not None:
-        outer += steps
-    return result
+        if token is not None:
+            _UNDO_LOG.reset(token)
 
 
 def on_failure(undo: Callable[[], object]) -> None:

@@ -35,6 +35,7 @@ from quorum.net.tls import BaseTls, Tls, choose_tls
 from quorum.objects.as_json import SHOW
 from quorum.objects.commands import CommandMethod, Path, command_of
 from quorum.objects.guarded import with_credential
+from quorum.objects.immutable import LastAnswers
 from quorum.objects.large_results import digest_of_answer
 from quorum.remote.core.choice import LockedOut
 from quorum.remote.core.client import ClientCore
@@ -93,6 +94,7 @@ class OpenClient:
     cluster: KnownCluster
     random: Random | None = None
     view: View = field(factory=View)
+    last_answers: LastAnswers = field(factory=LastAnswers)
     driver: TrioDriver = field(init=False)
     claims: Claims = field(init=False)
     direct_driver: ClientDriver | None = None
@@ -207,11 +209,13 @@ class Client(Generic[S]):
 
     def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
         known, data = self._encode_query(query, args, kwargs)
-        return RemoteCall(READ, data, known.client_result, self._shared.view)
+        decode = partial(self._shared.last_answers.decode, data, known.client_result)
+        return RemoteCall(READ, data, decode, self._shared.view)
 
     def _look(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[tuple[R, float]]:
         known, data = self._encode_query(query, args, kwargs)
-        call = RemoteCall(READ, data, partial(_result_with_age, known), self._shared.view)
+        decode = partial(self._shared.last_answers.decode, data, known.client_result)
+        call = RemoteCall(READ, data, partial(_result_with_age, decode), self._shared.view)
         call.is_stale = True
         return call
 
@@ -343,9 +347,9 @@ async def read_as_json(client: Client, field: str) -> bytes:
     return await shared.driver.run(RemoteCall(READ, data, bytes, shared.view))
 
 
-def _result_with_age(query: CommandMethod, answer: bytes) -> tuple[Any, float]:
+def _result_with_age(decode: Callable[[bytes], Any], answer: bytes) -> tuple[Any, float]:
     (age,) = AGE.unpack_from(answer)
-    return query.client_result(answer[AGE.size :]), age
+    return decode(answer[AGE.size :]), age
 
 
 def _result_of_write(command: CommandMethod, answer: bytes) -> Any:

@@ -1,6 +1,7 @@
 """Applies the rules of a `Guarded` class to the writes of clients, and to operators' requests.
 
 Each check follows a read barrier, so a right that was given or taken holds at once on all servers.
+For the exception see `quorum.objects.guarded`.
 Queries need nothing of this: `Query.run` checks them on the very state that they read.
 """
 
@@ -38,6 +39,12 @@ class Gate:
         if (machine := self._guarded) is None:
             return writes
         host = CLIENT_HOST.get()
+        allowed = [
+            machine.allow_while_open(write, host) if isinstance(write, Write) else write
+            for write in writes
+        ]
+        if None not in allowed:
+            return [write for write in allowed if write is not None]
         return await self._read(lambda: [_screened(machine, write, host) for write in writes])
 
     async def check_session(self, sponsor: Write | None) -> None:

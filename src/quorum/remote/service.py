@@ -507,7 +507,8 @@ class Service:
             arguments = query.client_arguments(plain, schema)
         except Exception as error:
             raise MachineTooOld(_unreadable(name, error)) from error
-        return Query(path, query.method, (), arguments, query.encode_query_answer, caller, host)
+        encode = query.encode_query_answer
+        return Query(path, query.method, (), arguments, encode, caller, host, call)
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
         """Keep an answer in case its read is repeated.

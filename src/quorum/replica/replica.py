@@ -101,6 +101,7 @@ class Replica(Generic[S]):
         self._path = path
         self._patient, self._caller = patient, caller
         self._in_thread = session.machine.in_thread
+        self._known_queries: dict[object, CommandMethod] = {}
 
     if not TYPE_CHECKING:  # type checkers say so themselves
 
@@ -131,21 +132,28 @@ class Replica(Generic[S]):
             Stopped: the server here has stopped; the text gives the outcome.
 
         """
-        queued = self._write(command, args, kwargs)
-        if self._caller:
-            machine = self._session.machine
-            write = Write(self._path, machine.find(self._path, command), args, kwargs, self._caller)
+        if not self._caller:
+            return await self._write(command, args, kwargs).result()
+        machine = self._session.machine
+        write = Write(self._path, machine.find(self._path, command), args, kwargs, self._caller)
+        allowed = machine.allow_while_open(write)
+        queued: QueuedCall[R] = self._queue(allowed or write)
+        if allowed is None:
             await self._session.read_barrier(patient=self._patient)
             await self.server.look(partial(machine.check_write, write))
         return await queued.result()
 
     def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
+        known = self._session.machine.find(self._path, command)
+        return self._queue(Write(self._path, known, args, kwargs, self._caller))
+
+    def _queue(self, call: Write) -> QueuedCall[Any]:
         session = self._session
-        known = session.machine.find(self._path, command)
-        call = Write(self._path, known, args, kwargs, self._caller)
         batches = session.patient_writes if self._patient else session.writes
         request = encode_at_once(session.machine, call) or call
-        return QueuedCall(batches, partial(_decode_or_postpone, known), request, known)
+        return QueuedCall(
+            batches, partial(_decode_or_postpone, call.command), request, call.command
+        )
 
     async def do_or_undo(
         self,
@@ -245,9 +253,11 @@ class Replica(Generic[S]):
             raise TypeError(f"{command_of(question)} is a command: use `do`")
         if not self._caller:
             return Query(self._path, question, args, kwargs)
-        machine = self._session.machine
-        name = describe_query(machine.state_type, self._path, question).name_at(self._path)
-        _, known = find_query(machine, name)
+        if (known := self._known_queries.get(question)) is None:
+            machine = self._session.machine
+            name = describe_query(machine.state_type, self._path, question).name_at(self._path)
+            _, known = find_query(machine, name)
+            self._known_queries[known.method] = known  # so there is one at most for each method
         return Query(self._path, known.method, (), known.bind(args, kwargs), caller=self._caller)
 
     def watch(

@@ -153,3 +153,9 @@ def test_reads_fail_once_the_result_is_too_large(full: Store) -> None:
     answer = transact(full, [*[ReadKey("big")] * 9, PutKey("a", b"")])
 
     assert [part.code for part in answer.parts] == [""] * 8 + [Refusal.TOO_LARGE, ""]
+
+
+def test_without_values_only_a_failure_has_parts(store):
+    done = store.do(Transactions.apply, (PutKey("k", b"v"),), values=False)
+    assert (done.ok, done.parts) == (True, ())
+    assert store.do(Transactions.apply, (ExpectAbsent("k"),), values=False).code == "conflict"

@@ -255,6 +255,63 @@ async def test_a_server_that_lags_knows_that_a_right_was_taken(autojump_clock):
             await trio.sleep(0.1)
 
 
+@define
+class Door(Guarded):
+    is_locked: bool = False
+    visitors: tuple[str, ...] = ()
+
+    def _checks_callers(self) -> bool:
+        return self.is_locked
+
+    def _allows(self, call: Call) -> bool:
+        return not self.is_locked and call.method is not Door.remove
+
+    @command
+    def lock(self) -> None:
+        self.is_locked = True
+
+    @command
+    def enter(self) -> None:
+        self.visitors += (current_call().caller,)
+
+    @command
+    def remove(self) -> None:
+        pass
+
+
+async def test_a_class_that_checks_nobody_needs_no_barrier(monkeypatch):
+    """It is still asked about each call, and still knows its callers."""
+    address, options = parts(None)
+    async with (
+        quorum.open_replica("a", Door(), **options) as replica,
+        quorum.connect(address, Door) as client,
+    ):
+        await client.do(Door.enter)
+        for door in (replica, client):
+            await is_denied(door.with_token(EVA).do, Door.remove)
+        monkeypatch.setattr(quorum.Server, "read_barrier", lambda _: trio.Event().wait())
+        for door in (replica, client):
+            await door.with_token(EVA).do(Door.enter)
+        assert replica.peek(lambda it: it.visitors[1:]) == (caller_of(EVA),) * 2
+
+
+async def test_a_server_that_lags_lets_nobody_in_after_the_checks_have_begun(autojump_clock):
+    async def enter(door):
+        with pytest.raises(Denied, match="just begun to check"):
+            await door.with_token(EVA).do(Door.enter)
+
+    async with open_cluster(Door) as cluster:
+        leader = await cluster.leader()
+        behind = cluster.replicas[cluster.followers(leader)[0].id]
+        await behind.with_token(BO).do(Door.enter)
+        async with trio.open_nursery() as nursery, loop_of(behind.server).paused():
+            await cluster.replicas[leader.id].do(Door.lock)
+            nursery.start_soon(enter, behind)
+            await trio.sleep(0.1)
+        await is_denied(behind.with_token(EVA).do, Door.enter)
+        assert await behind.read(lambda it: it.visitors) == (caller_of(BO),)
+
+
 async def test_a_denied_repetition_does_not_claim_that_nothing_was_written(monkeypatch):
     """The first attempt has taken the caller's own right away, and its reply is lost."""
     write = service.Service._write

@@ -16,8 +16,8 @@ from typing import Any, ClassVar, TypeAlias
 from attrs import Attribute, field, frozen
 from attrs.validators import instance_of
 
+import quorum
 from catalog.limits import (
-    Immutable,
     check_interval,
     check_name,
     check_optional_name,
@@ -53,7 +53,7 @@ def worst(statuses: Iterable[Status]) -> Status:
 
 
 @frozen
-class Definition(Immutable):
+class Definition(quorum.Immutable):
     """The fields of all checks."""
 
     KIND: ClassVar[str] = ""

@@ -17,9 +17,10 @@ from typing import Any, Final
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
+import quorum
+from catalog.callers import WRITE, Caller, Need
 from catalog.limits import (
     OUTPUT_CHARS_MAX,
-    Immutable,
     check_name,
     check_optional_name,
     check_text,
@@ -29,7 +30,6 @@ from catalog.limits import (
     strings,
 )
 from catalog.members import Role
-from catalog.callers import WRITE, Caller, Need
 from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status, worst
 from catalog.registry.services.credentials import public_check
 from catalog.registry.services.limits import (
@@ -73,7 +73,7 @@ PASSING = Status.PASSING
 
 
 @frozen
-class Service(Immutable):
+class Service(quorum.Immutable):
     """An instance of a service, as it is registered on a node."""
 
     name: str = field(validator=check_name)
@@ -158,7 +158,7 @@ class Service(Immutable):
 
 
 @frozen
-class Node(Immutable):
+class Node(quorum.Immutable):
     """A machine on which services run; each agent is a node."""
 
     name: str = field(validator=check_name)
@@ -183,7 +183,7 @@ def _default_name(self: CheckState) -> str:
 
 
 @frozen
-class CheckState(Immutable):
+class CheckState(quorum.Immutable):
     """A check with its last result, as the catalog stores it."""
 
     id: str = field(validator=check_name)
@@ -228,7 +228,7 @@ FAILED: Final = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unr
 
 
 @frozen
-class Instance(Immutable):
+class Instance(quorum.Immutable):
     """A service with its node and the results of their checks."""
 
     node: Node
@@ -323,7 +323,7 @@ class NodeCheck:
 
 
 @frozen
-class View(Immutable):
+class View(quorum.Immutable):
     """The instances of a service at an index, sorted by node and ID."""
 
     index: int

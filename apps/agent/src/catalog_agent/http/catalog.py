@@ -14,6 +14,7 @@ from catalog.operator import Wan
 from catalog.registry.services.part import Services
 from catalog.registry.services.values import Instance, Node, NodeView, View
 from catalog.registry.steps import RegisterCheck, RegisterNode, RegisterService, Step
+from catalog.registry.transactions import Aborted, Transactions, check_steps
 from catalog.servers.options import CURRENT, STALE
 from catalog_agent.http import field_names
 from catalog_agent.http.bodies import Fields, read_fields
@@ -62,7 +63,10 @@ async def register(call: HttpRequest) -> Response:
     steps += [
         RegisterCheck(name, check_state_of(one, name), one.text("ServiceID")) for one in checks
     ]
-    await call.catalog.transact(steps)
+    check_steps(steps)
+    outcome = await call.catalog.do(Transactions.apply, tuple(steps), values=False)
+    if not outcome.ok:
+        raise Aborted(outcome)
     return call.json(True)
 
 

@@ -1,0 +1,86 @@
+"""Results that never change are shared, and converted only once."""
+
+import pytest
+from attrs import define, field, frozen
+
+import quorum
+from quorum import Call, Denied, Guarded, Immutable, command
+from quorum.batteries import Table
+from quorum.objects import immutable
+from quorum.objects.commands import CommandMethod
+from quorum.objects.immutable import LastAnswers
+from tests.quorum.calls.test_slow_calls import parts
+
+
+@frozen
+class Page(Immutable):
+    lines: tuple[str, ...]
+    number: int = field(default=0, eq=False)
+
+
+@define
+class Book(Guarded):
+    pages: Table[int, Page] = field(factory=Table)
+    is_closed: bool = False
+
+    def _allows(self, _call: Call) -> bool:
+        return not self.is_closed
+
+    @command
+    def write(self, page: Page) -> None:
+        self.pages.put(0, page)
+
+    @command
+    def close(self) -> None:
+        self.is_closed = True
+
+    def page(self) -> Page:
+        return Page(self.pages[0].lines, self.pages[0].number)
+
+
+async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monkeypatch):
+    encoded, encode = [], CommandMethod.encode_query_answer
+    monkeypatch.setattr(
+        CommandMethod, "encode_query_answer", lambda *args: encoded.append(args) or encode(*args)
+    )
+    address, options = parts(None)
+    async with (
+        quorum.open_replica("a", Book(), **options) as replica,
+        quorum.connect(address, Book) as client,
+    ):
+        await client.do(Book.write, Page(("one",)))
+        await client.read(Book.page)  # the first run of a query is in a thread
+        first = await client.read(Book.page)
+        encoded.clear()
+        assert await client.read(Book.page) is await client.look(Book.page) is first
+        assert encoded == []
+        assert (await replica.read(Book.page)).lines is (await replica.look(Book.page)).lines
+        await client.do(Book.write, Page(("one",), 2))
+        assert (await client.read(Book.page)).number == 2
+        await client.do(Book.close)
+        with pytest.raises(Denied):
+            await client.read(Book.page)
+
+
+def test_only_the_very_same_fields_have_the_same_answer():
+    answers, lines = LastAnswers(), ("one",)
+    answers.keep(b"call", Page(lines, 1), b"answer")
+    assert answers.answer_for(b"call", Page(lines, 1)) == b"answer"
+    assert answers.answer_for(b"another call", Page(lines, 1)) is None
+    for other in (Page(lines, 2), Page(lines, number=True), Page(("two",), 1), None):
+        assert answers.answer_for(b"call", other) is None
+
+
+def test_a_result_that_can_change_is_never_shared():
+    answers = LastAnswers()
+    assert answers.decode(b"call", list, b"12") is not answers.decode(b"call", list, b"12")
+
+
+def test_the_oldest_answers_are_forgotten():
+    answers, page = LastAnswers(), Page(())
+    answer = bytes(immutable.KEPT_BYTES_MAX // 3)
+    for call in (b"a", b"b", b"b", b"b", b"c"):
+        answers.keep(call, page, answer)
+    answers.keep(b"d", page, answer * 3)
+    kept = [call for call in (b"a", b"b", b"c", b"d") if answers.answer_for(call, page)]
+    assert kept == [b"b", b"c"]
