@@ -23,6 +23,7 @@ import quorum
 from catalog import agent, api, facades, standard
 from catalog.client import locks, subscriptions
 from catalog.client.keep import KeepCommand
+from catalog.facades import R_co
 from catalog.node import replicated
 from catalog.port.offers import Method
 from catalog.registry.calls import Reply
@@ -115,7 +116,7 @@ class Subscription(AsyncioWatch[V | C], facades.SubscriptionFacade[V, C], Generi
         return await self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
 
-class Catalog(Facade[AsyncioCallers, api.Catalog]):
+class Catalog(Facade[AsyncioCallers, R_co]):
     """The methods of `catalog.Catalog`; made by `connect`.
 
     They raise the same errors, and `NoServers` once the connection has ended.
@@ -257,8 +258,10 @@ class Event(Facade[AsyncioCallers, trio.Event]):
     wait = awaited(trio.Event.wait, writes=False)
 
 
-class Agent(facades.AgentFacade, Catalog, Facade[AsyncioCallers, agent.Agent]):
+class Agent(facades.AgentFacade, Catalog[agent.Agent]):
     """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
+
+    inner: agent.Agent
 
     @property
     def left(self) -> Event:

@@ -28,6 +28,7 @@ import quorum
 from catalog import agent, api, facades, standard
 from catalog.client import locks, subscriptions
 from catalog.client.keep import KeepCommand
+from catalog.facades import R_co
 from catalog.node import replicated
 from catalog.port.offers import Method
 from catalog.registry.calls import Reply
@@ -124,7 +125,7 @@ class Subscription(ThreadWatch[V | C], facades.SubscriptionFacade[V, C], Generic
         return self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
 
-class Catalog(Facade[ThreadCallers, api.Catalog]):
+class Catalog(Facade[ThreadCallers, R_co]):
     """The methods of `catalog.Catalog`; made by `connect`.
 
     They raise the same errors, and `NoServers` once the connection has ended.
@@ -266,8 +267,10 @@ class Event(Facade[ThreadCallers, trio.Event]):
     wait = blocking(trio.Event.wait, writes=False)
 
 
-class Agent(facades.AgentFacade, Catalog, Facade[ThreadCallers, agent.Agent]):
+class Agent(facades.AgentFacade, Catalog[agent.Agent]):
     """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
+
+    inner: agent.Agent
 
     @property
     def left(self) -> Event:

@@ -54,7 +54,6 @@ from rumor.trio.agent import Agent as Agent
 from rumor.trio.keys import ClusterKeys as ClusterKeys
 from rumor.trio.keys import Held as Held
 from rumor.trio.keys import KeyReport as KeyReport
-from rumor.trio.memory import MemoryNetwork as MemoryNetwork
 from rumor.trio.opening import open_agent as open_agent
 from rumor.trio.polls import Poll as Poll
 from rumor.trio.polls import Question as Question

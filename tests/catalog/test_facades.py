@@ -21,7 +21,6 @@ from catalog import (
     NoServers,
     ReadOptions,
     Refused,
-    Registrar,
     Service,
     SessionLost,
     TtlCheck,
@@ -31,7 +30,7 @@ from catalog import (
     open_catalog,
 )
 from catalog.blocking import fail_after, within
-from catalog.registry.keys.part import Keys
+from catalog.parts import Keys, Registrar
 from quorumkit.errors import IN_DOUBT
 
 PATIENCE = 30.0

@@ -37,18 +37,18 @@ def client(servers, timeout, secret_file):
         keep_writing(counter)
 
 
-def agent(name, bind, *join):
+def agent(name, bind, secret_file, *join):
     """Run an agent of the registry; the one without a seed is the server."""
     from catalog import AgentConfig  # noqa: PLC0415 - the other programs start faster without it
     from catalog.blocking import open_catalog  # noqa: PLC0415
 
     role = {"join": join} if join else {"server": True, "bootstrap_expect": 1, "data_dir": "data"}
-    with open_catalog(AgentConfig(name, bind=bind, **role)) as node:
+    with open_catalog(AgentConfig(name, bind=bind, secret_file=secret_file, **role)) as node:
         print("leader:", node.wait_leader())
         signal.pause()
 
 
-def named_agent(name, role):
+def named_agent(name, role, secret_file):
     """Run an agent that advertises its name, and print where its registry has the service."""
     from catalog import AgentConfig, CatalogError, Service  # noqa: PLC0415
     from catalog.blocking import open_catalog  # noqa: PLC0415
@@ -62,6 +62,7 @@ def named_agent(name, role):
         server=role == "server",
         bootstrap_expect=3 if role == "server" else 0,
         data_dir="data",
+        secret_file=secret_file,
     )
     with open_catalog(config) as registry:
         while True:
@@ -71,11 +72,11 @@ def named_agent(name, role):
             time.sleep(0.5)
 
 
-def registry_client(address):
+def registry_client(address, secret_file):
     """Ask an agent who leads."""
     from catalog.blocking import connect  # noqa: PLC0415
 
-    with connect(address) as node:
+    with connect(address, secret_file=secret_file) as node:
         print("leader:", node.info()["leader"])
 
 

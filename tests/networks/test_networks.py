@@ -211,10 +211,10 @@ def test_the_registry_works_while_the_first_name_server_is_silent(site):
     """An agent finds its seed, and a client its agent."""
     ann, bob, _ = site.servers
     site.silence_first_name_server()
-    ann.python(PROGRAMS, "agent", "ann", f"{ann.ip}:8300")
+    ann.python(PROGRAMS, "agent", "ann", f"{ann.ip}:8300", site.secret_file)
     expect("leader: ann", ann)
-    bob.python(PROGRAMS, "agent", "bob", f"{bob.ip}:8300", "ann.shop:8300")
-    site.client.python(PROGRAMS, "registry_client", "ann.shop:8300")
+    bob.python(PROGRAMS, "agent", "bob", f"{bob.ip}:8300", site.secret_file, "ann.shop:8300")
+    site.client.python(PROGRAMS, "registry_client", "ann.shop:8300", site.secret_file)
     expect("leader: ann", bob, site.client)
 
 
@@ -224,7 +224,8 @@ def test_the_registry_follows_its_names_to_new_addresses(site):
     hosts = [*site.servers, site.client]
     (hosts[0].folder / "hosts").write_text("127.0.0.1 localhost\n127.0.1.1 ann.shop\n")
     for one in hosts:
-        one.python(PROGRAMS, "named_agent", one.name, "client" if one is site.client else "server")
+        role = "client" if one is site.client else "server"
+        one.python(PROGRAMS, "named_agent", one.name, role, site.secret_file)
     expect(f"web is at {sorted(one.ip for one in hosts)}", *hosts)
 
     for number, one in enumerate(hosts, 21):

@@ -67,7 +67,7 @@ def test_dir_lists_the_names_that_are_not_yet_imported(monkeypatch):
 
 @pytest.mark.long
 def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
-    """Each command of the command line is such a client. It shares only sessions with Raft."""
+    """Each command of the command line is such a client."""
     program = "import sys, catalog; catalog.connect; print(*sys.modules)"
     line = [sys.executable, "-c", program]
 
@@ -80,8 +80,7 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
         "catalog.node.running",
         "catalog.node.server",
     )
-    sessions = {"quorum.calls", "quorum.calls.retry", "quorum.calls.session"}
-    assert sessions == {name for name in done.stdout.split() if name.startswith(heavy)}
+    assert [] == [name for name in done.stdout.split() if name.startswith(heavy)]
 
 
 REPLICA_IN_MEMORY = """

@@ -14,13 +14,13 @@ from catalog import (
     AccessConfig,
     AgentConfig,
     Catalog,
-    Registrar,
     Service,
     TcpCheck,
     TtlCheck,
     blocking,
 )
 from catalog.node.local.persistence import REGISTRATIONS
+from catalog.parts import Registrar
 from catalog_balancer import Registered, asgi
 
 

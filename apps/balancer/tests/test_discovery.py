@@ -18,7 +18,6 @@ from catalog import (
     AgentConfig,
     CatalogError,
     ConfigError,
-    Coordinates,
     Service,
     Trust,
     TtlCheck,
@@ -26,6 +25,7 @@ from catalog import (
     blocking,
 )
 from catalog.operator import Wan
+from catalog.parts import Coordinates
 from catalog.testing import open_cluster
 from catalog_balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog_balancer.connection import AgentAccess

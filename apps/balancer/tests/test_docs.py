@@ -12,7 +12,7 @@ from tests.docs.test_registries import blocks, files, run, running
 from tests.examples.test_examples import check_example
 from tests.project.test_logs import documented_events, logged_events
 
-__all__ = ["files"]  # the fixture that writes the programs of the tutorial
+__all__ = ["files"]  # the fixture that gives each test a directory of its own
 
 APP = Path(__file__).resolve().parents[1]
 CALLING = blocks((APP / "docs" / "calling.md").read_text(), "example")

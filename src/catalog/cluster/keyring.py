@@ -22,20 +22,15 @@ from attrs import field, frozen
 from attrs.validators import min_len
 
 import rumor
+from catalog.callers import READ, WRITE, Need
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import Indeterminate, StartError, Unavailable
 from catalog.log import log_event
 from catalog.members import KeyAction, KeysReport
-from catalog.callers import READ, WRITE, Need
 
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
-CHANGES: Final = {
-    KeyAction.USE: rumor.ClusterKeys.use,
-    KeyAction.REMOVE: rumor.ClusterKeys.remove,
-    KeyAction.ROTATE: rumor.ClusterKeys.rotate,
-}
 
 
 @frozen
@@ -175,8 +170,12 @@ async def change_keys(
             report = await gossip.keys.list()
         elif action is KeyAction.INSTALL:
             report = await gossip.keys.install(key)
+        elif action is KeyAction.USE:
+            report = await gossip.keys.use(key, force=force)
+        elif action is KeyAction.REMOVE:
+            report = await gossip.keys.remove(key, force=force)
         else:
-            report = await CHANGES[action](gossip.keys, key, force=force)
+            report = await gossip.keys.rotate(key, force=force)
     except rumor.KeysIncomplete as error:
         kind = Indeterminate if error.has_begun else Unavailable
         raise kind(error.reason) from error

@@ -24,6 +24,7 @@ from trio.testing import (
 import quorum
 import quorum.net
 import rumor
+import rumor.testing
 from catalog.port.connections import Connections
 from catalog.port.handshake import Handshake
 from catalog.port.offers import Offers
@@ -116,7 +117,7 @@ class Network:
         sent.send_all_hook, sent.close_hook = travel, close
 
 
-class _GossipNetwork(rumor.MemoryNetwork):
+class _GossipNetwork(rumor.testing.MemoryNetwork):
     def __init__(self, network: Network, random: Random) -> None:
         super().__init__(random)
         self._network = network

@@ -300,6 +300,7 @@ def test_asyncio_and_threads_keep_rows():
         with server.keep(Gpus.offer, LLAMA, exclusive=True) as kept:
             kept.put(QWEN)
             kept.check()
+            assert 0 < kept.seconds_left() <= TTL, "the lease is measured by trio's clock"
             assert server.read(Gpus.listed) == (QWEN,)
         assert server.read(Gpus.listed) == ()
         with pytest.raises(RowLost, match="removed"):
