@@ -10,8 +10,11 @@ import cbor2
 
 import quorum
 from catalog.errors import ProtocolError
+from catalog.port.instances import decode_instances, encode_instances
 from catalog.port.offers import AgentCall, Offer, not_offered
-from catalog.unchecked import validate
+from catalog.registry.calls import Reply
+from catalog.registry.services.values import Instance, View
+from catalog.unchecked import evolve_unchecked, validate
 from quorumkit.strict_cbor import options_for_values
 
 CALL_BYTES_MAX: Final = 2 << 20
@@ -41,18 +44,35 @@ def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCal
         raise ProtocolError(f"the call of {name} is not valid: {error!r:.300}") from error
 
 
-def encode_result(offer: Offer, result: object) -> bytes:
+def encode_result(offer: Offer, result: Any) -> bytes:
     """Return the body of a result's frame; raise `ProtocolError` if it is too large."""
-    return _dumps(_forms(offer.method)["return"].plain(result), RESULT_BYTES_MAX)
+    form = _forms(offer.method)["return"]
+    if not _is_lookup(offer.method):
+        return _dumps(form.plain(result), RESULT_BYTES_MAX)
+    parts = encode_instances(result.value.name, result.value.instances)
+    return _dumps([form.plain(_with_instances(result, ())), parts], RESULT_BYTES_MAX)
 
 
 def decode_result(offer: Offer, body: bytes) -> Any:
     """Return a result, or raise `ProtocolError`."""
     form = _forms(offer.method)["return"]
     try:
-        return form.typed(cbor2.loads(body, **options_for_values(len(body))))
+        plain = cbor2.loads(body, **options_for_values(len(body)))
+        if not _is_lookup(offer.method):
+            return form.typed(plain)
+        reply, parts = form.typed(plain[0]), plain[1]
+        return _with_instances(reply, decode_instances(reply.value.name, parts))
     except Exception as error:
         raise ProtocolError(f"the result of {offer.name} is not valid: {error!r:.300}") from error
+
+
+@cache
+def _is_lookup(method: Callable[..., Any]) -> bool:
+    return bool(get_type_hints(method).get("return") == Reply[View])
+
+
+def _with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
+    return evolve_unchecked(reply, value=evolve_unchecked(reply.value, instances=instances))
 
 
 @cache
