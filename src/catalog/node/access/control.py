@@ -18,9 +18,9 @@ from typing import Final, TypeVar
 
 import trio
 
+from catalog.callers import READ, WRITE, Caller, Need
 from catalog.config.agent import AgentConfig
 from catalog.errors import NO_TOKEN, CatalogError, TokenNotFound
-from catalog.callers import READ, WRITE, Caller, Need
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.known_tokens import KnownTokens, SavedTokens
 from catalog.port.offers import CALLER_ADDRESS, AgentCall
@@ -107,6 +107,10 @@ class AccessControl:
         else:
             result = await self._while_permitted(caller, bearer, wanted, run)
             caller.permissions = permissions_of(await self._bearer(request, call.token))
+            if caller.missing(wanted):  # the agent's copy may still lack what was granted above
+                caller.permissions = permissions_of(
+                    await self._bearer(request, call.token, fresh=True)
+                )
             caller.require(*wanted)
         visible: T = caller.visible(result)
         return visible

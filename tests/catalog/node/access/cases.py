@@ -16,12 +16,12 @@ from typing import Any
 from attrs import asdict, frozen
 
 from catalog import Node, Service, Status, TtlCheck
+from catalog.callers import Access
 from catalog.cluster.membership import Membership
 from catalog.cluster.operator import Operator
 from catalog.cluster.status import AgentStatus
 from catalog.config.autopilot import AutopilotConfig
 from catalog.members import KeyAction
-from catalog.callers import Access
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.server import AccessServer
 from catalog.node.control import AgentControl
@@ -185,7 +185,8 @@ CALLS: dict[str, list[Case]] = {
         case(Keys.names), case(Keys.items), case(Keys.names, "ka/", separator="/"),
         case(Sessions.all), case(Sessions.get, ID), case(Coordinates.find),
         case(Registrar.services), case(Registrar.checks), case(Tokens.resolve),
-        case(Tokens.inspect), case(Indexes.latest), case(Holders.find, ID),
+        case(Tokens.inspect), case(Indexes.latest), case(Indexes.is_unknown, 1),
+        case(Holders.find, ID),
         case(Transactions.denials, (ReadKey("ka"),)),
         case(Transactions.read, (ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"))),
         case(Holders.renew, ID), case(Holders.release, ID)],

@@ -17,6 +17,7 @@ from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, conn
 from catalog.cluster.operator import Operator
 from catalog.cluster.status import AgentStatus
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog.node.access.known_tokens import KnownTokens
 from catalog.node.access.server import AccessServer
 from catalog.node.lookups import Lookups
 from catalog.registry.access.audit import Request, open_audit
@@ -56,8 +57,11 @@ async def test_a_denied_subscription_does_not_disturb_the_others(agent, make_tok
         assert () == await anext(permitted)
 
 
-async def test_a_client_agent_sees_new_tokens_and_permissions_at_once(agent, agents, acl):
-    """It remembers neither an unknown token nor a denial."""
+async def test_a_client_agent_sees_new_tokens_and_permissions_at_once(
+    agent, agents, acl, monkeypatch
+):
+    """It remembers neither an unknown token nor a denial, and does not wait for its watch."""
+    monkeypatch.setattr(KnownTokens, "_watch", lambda *_: trio.Event().wait())
     client = (await agents.start("c1", join=[agent.address], acl=acl)).with_token("new")
     token = Token(str(uuid4()), "new")
     for error, policies in ((TokenNotFound, []), (PermissionDenied, ["global-management"])):
