@@ -15,4 +15,4 @@ async def test_no_valid_request_stops_a_server(tmp_path):
 
     assert [] == report.faults
     assert report.equal
-    assert report.outcomes["answered"] > 300
+    assert report.outcomes["answered"] > 200

@@ -7,7 +7,7 @@ from functools import reduce
 from attrs import Factory, define
 
 import quorum
-from catalog.callers import needs_of
+from catalog.callers import Need, needs_of
 from catalog.errors import PermissionDenied
 from catalog.registry.access.part import Tokens
 from catalog.registry.indexes import Indexes
@@ -42,7 +42,7 @@ class BaseRegistry(quorum.Guarded):
             validate(call.arguments)
         except (TypeError, ValueError) as error:
             raise PermissionDenied(f"an argument is invalid: {error}") from None
-        self.tokens._check(call, lambda: needs_of(call.method, owner, call.arguments))  # noqa: SLF001 - hidden from clients
+        self.tokens._check(call, lambda: _needs_of(call, owner))  # noqa: SLF001 - hidden from clients
         return True
 
     def _checks_callers(self) -> bool:
@@ -54,3 +54,10 @@ class BaseRegistry(quorum.Guarded):
     def _allows_operator(self, caller: str, host: str) -> bool:
         self.tokens._check_operator(caller, host)  # noqa: SLF001 - hidden from clients
         return True
+
+
+def _needs_of(call: quorum.Call, owner: object) -> list[Need]:
+    try:
+        return needs_of(call.method, owner, call.arguments)
+    except ValueError as error:  # the caller's mistake, which is no error in the server's log
+        raise PermissionDenied(f"an argument is invalid: {error}") from None

@@ -42,6 +42,11 @@ class Indexes:
         """Return the index of the last change of any topic."""
         return self.changed.get(ANYTHING) or 0
 
+    @needs()
+    def is_unknown(self, index: int) -> bool:
+        """Return true if no command has had this index. One that changes nothing has one, too."""
+        return index > max(quorum.current_call().last_index, self.latest())
+
     def _after_recovery(self, at: quorum.Moment) -> None:
         """A reader may have seen changes that are lost, so none of its indexes may look current."""
         self.floors.put("recovery", at.index)

@@ -79,3 +79,17 @@ async def test_a_blocking_query_with_an_index_of_a_lost_cluster_returns_at_once(
     with trio.fail_after(5):
         reply = await cluster.nodes["c1"].query(ReadOptions(after=10**6), Jobs.names)
     assert reply.value == ("a", "b")
+
+
+@pytest.mark.parametrize("name", ["c1", "s1"])
+async def test_a_blocking_query_waits_after_the_index_of_a_write_that_changed_nothing(
+    autojump_clock, name
+):
+    """That index is above those of all results, but it is not that of a lost cluster."""
+    async with open_cluster(servers=1) as cluster:
+        node = cluster.nodes[name]
+        await node.put("a", b"")
+        unchanged = await node.put("a", b"")
+        with trio.move_on_after(5) as waiting:
+            await node.query(ReadOptions(after=unchanged), Keys.get, "a")
+    assert waiting.cancelled_caught

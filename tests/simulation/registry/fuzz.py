@@ -41,7 +41,7 @@ SPARED: Final = {
     "Operator.remove_peer",
     "Registrar.hold",
 }
-"""Methods that are meant to take servers or their permissions away, and one that never ends."""
+"""Methods that take servers or their permissions away, and one that never ends."""
 WAIT_SECONDS: Final = 0.01
 """The timeout of blocking queries, in seconds."""
 TOKEN: Final = "management"

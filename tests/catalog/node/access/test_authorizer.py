@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from catalog import connect
+from catalog.callers import READ
 from catalog.cluster.membership import Membership
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, Refusal, Refused, TokenNotFound
-from catalog.callers import READ
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.server import AccessServer
 from catalog.node.local.registrar import Registrar
@@ -25,6 +25,7 @@ from catalog.registry.services.values import Service
 from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import SessionRecord
 from catalog.registry.steps import PutKey, ReadKey
+from catalog.registry.transactions import Transactions
 from catalog.servers.options import ReadOptions
 from tests.catalog.node.access.conftest import ROOT, create
 
@@ -124,6 +125,14 @@ async def test_a_batch_runs_only_its_permitted_commands(agent, root):
 
     assert denied == {"b", "c"}
     assert ("a/1", "a/2") == await root.keys()
+
+
+async def test_arguments_whose_needs_cannot_be_found_are_called_invalid(root, caplog):
+    """Otherwise anybody could fill the server's log with errors, and would not learn the reason."""
+    with pytest.raises(PermissionDenied, match="an argument is invalid: a transaction has 1 to"):
+        await root.read(Transactions.read, ())
+
+    assert "check has raised" not in caplog.text
 
 
 async def test_a_transaction_with_a_forbidden_step_does_nothing(agent, root):

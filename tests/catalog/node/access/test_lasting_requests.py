@@ -123,3 +123,12 @@ async def test_a_subscription_loses_and_gains_rows_with_its_permissions(autojump
             seen.append((await anext(keys)).value)
 
     assert [("a",), ("a", "b")] == seen
+
+
+async def test_a_copy_serves_only_its_own_token(autojump_clock, root):
+    """An equal query with a management token has made a copy before."""
+    await root.put("a", b"")
+    cached = ReadOptions(max_age=60.0)
+
+    assert ("a",) == (await root.query(cached, Keys.names)).value
+    assert () == (await root.with_token("").query(cached, Keys.names)).value
