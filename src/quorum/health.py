@@ -23,7 +23,7 @@ from quorum.core.messages import Index, NodeId, Term
 from quorum.core.raft import Statistics
 from quorum.errors import CHOOSE_A_STATE, END_A_TIE, describe_loss
 
-__all__ = ["Readiness", "check"]
+__all__ = ["NO_VOTE", "Readiness", "check", "describe_loss"]
 
 BEHIND_MAX = 1_000
 """Entries that a server may lack and still be ready. A busy server may lack more, as long as it

@@ -65,6 +65,7 @@ def test_each_error_is_in_the_reference():
         for name, one in vars(import_module(f"{package}.errors")).items()
         if isinstance(one, type) and issubclass(one, Exception)
         if one.__module__ != "quorumkit.errors"  # these only add the outcome to a message
+        if name != "CallRefused"  # callers catch it as `Refused`
     }
     for owner in public.values():
         for one in [owner, *(vars(owner).values() if isinstance(owner, type) else ())]:

@@ -35,7 +35,6 @@ from catalog.log import log_event
 from catalog.members import MemberHealth
 from catalog.port.connections import Connections
 from catalog.port.offers import Method
-from quorum.errors import describe_loss
 from quorumkit.addresses import format_address
 from quorumkit.errors import reason_of
 
@@ -245,8 +244,10 @@ class Autopilot:
 
     def _describe_loss(self) -> str:
         """Return the diagnosis and the remedy if a majority is lost, or ""."""
+        from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
+
         lost = self._lost_majority(self._members)
-        return describe_loss(lost) if lost else ""
+        return health.describe_loss(lost) if lost else ""
 
     def _lost_majority(self, members: quorum.Members) -> tuple[str, ...]:
         """Return the voters that are back with empty disks, if the others are no majority."""

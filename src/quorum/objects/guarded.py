@@ -145,7 +145,7 @@ def is_open(state: object) -> bool:
 def admitted(state: object, logged: str) -> str:
     """Return the caller of a logged call; raise `Denied` if it had needed a check after all."""
     if logged.startswith(WHILE_OPEN) and not is_open(state):
-        raise Denied("the servers have just begun to check callers, so nothing was done: try again")
+        raise Denied("the servers have just begun to check callers: try again")
     return logged.removeprefix(WHILE_OPEN)
 
 

@@ -191,4 +191,4 @@ def _continue_locks(new: Keys, old: Keys) -> None:
 
 
 def _refusal(why: str) -> Refused:
-    return Refused(f"{why}; nothing was restored: begin again", MALFORMED)
+    return Refused(f"{why}: begin again", MALFORMED)
