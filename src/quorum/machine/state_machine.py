@@ -14,7 +14,7 @@ from functools import partial
 from logging import WARNING
 from pathlib import Path
 from traceback import TracebackException
-from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from typing import Any, BinaryIO, Final, Protocol, TypeAlias, runtime_checkable
 
 from attrs import field, frozen
 
@@ -217,11 +217,13 @@ class OnDisk(Protocol):
         """
 
     @abstractmethod
-    def export(self) -> Callable[[Path], None]:
-        """Return a function that writes the present state to a new file, for `restore`.
+    def export(self) -> BinaryIO | Callable[[Path], None]:
+        """Return the present state for `restore`, as a file object that can `seek` and `read`.
 
-        That function is called in another thread while `apply` continues, and must not see its
-        changes. This happens only for a backup, or for a server that the log cannot catch up.
+        It is read in other threads while `apply` continues, must not see its changes, and is closed
+        afterwards. This happens only for a backup, or for a server that the log cannot catch up.
+        A machine that must first copy its state returns a function that writes it to a new file.
+        That needs free space, and must end within the timeout of a client that takes a backup.
         """
 
     @abstractmethod

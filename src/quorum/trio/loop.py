@@ -492,13 +492,13 @@ class Loop:
         self.inbox.put(PeerStopped(peer))
 
     async def export(self) -> tuple[SnapshotMark, StoredSnapshot]:
-        """Copy a state machine on disk into a snapshot, from which a follower can join the log."""
+        """Open a snapshot of a state machine on disk, from which a follower can join the log."""
         while True:
             await self.applier.wait(self.core.snapshot_mark.index)
-            index, write = await self.host.begin_export()
+            index, open_export = await self.host.begin_export()
             # Try again if a snapshot from the leader has replaced the log meanwhile.
             if index >= self.core.snapshot_mark.index:
-                return self.core.mark_at(index), await write()
+                return self.core.mark_at(index), await open_export()
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:
         """See `Receiver.receive_snapshot`."""

@@ -14,13 +14,13 @@ files durably contain the state up to this entry. Two rules make each crash safe
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from itertools import count
 from pathlib import Path
 from threading import Thread
-from typing import Final, TypeVar
+from typing import BinaryIO, Final, TypeVar
 
 import trio
 from attrs import evolve, fields
@@ -43,6 +43,7 @@ from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import RealDisk
 from quorum.storage.worker_thread import WorkerThread
 from quorum.trio.observer import OBSERVER
+from quorumkit.system import open_file
 
 T = TypeVar("T")
 
@@ -206,22 +207,24 @@ class MachineHost:
             )
 
     async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
-        """Freeze a view of a machine on disk; return its index, and a function that copies it."""
+        """Freeze a view of a machine on disk; return its index, and a function that opens it."""
         machine, directory = self._on_disk, self.directory
         assert machine is not None
         assert directory is not None
 
-        def begin() -> tuple[Index, Callable[[Path], None]]:
+        def begin() -> tuple[Index, BinaryIO | Callable[[Path], None]]:
             return self.index, machine.export()
 
-        async def copy() -> StoredSnapshot:
+        async def open_export() -> StoredSnapshot:
             with _exporting(directory):
+                if not callable(export):
+                    return _Exported(export)
                 path = directory / f"export-{next(self._exports)}"
-                return await trio.to_thread.run_sync(_Exported, write, path)
+                return _Exported(await trio.to_thread.run_sync(_copy, export, path))
 
         with _exporting(directory):
-            index, write = await self.call(begin)
-        return index, copy
+            index, export = await self.call(begin)
+        return index, open_export
 
 
 @contextmanager
@@ -230,28 +233,36 @@ def _exporting(directory: Path) -> Iterator[None]:
         yield
     except Exception as error:
         raise SnapshotFailed(
-            f"no snapshot could be made in {directory}: {error!r:.300}. This server goes on; the "
-            f"snapshot needs as much free space as the state"
+            f"no snapshot could be made in {directory}: {error!r:.300}. This server goes on; a "
+            f"machine that copies its state for that needs as much free space"
         ) from error
 
 
-class _Exported:
-    """A `StoredSnapshot` in a file that is open but deleted, so closing it frees its space."""
+def _copy(write: Callable[[Path], None], path: Path) -> BinaryIO:
+    """Return a copy that is open but deleted, so closing it frees its space."""
+    try:
+        write(path)
+        return os.fdopen(open_file(path, os.O_RDONLY), "rb")
+    finally:
+        with suppress(FileNotFoundError):
+            path.unlink()
 
-    def __init__(self, write: Callable[[Path], None], path: Path) -> None:
-        try:
-            write(path)
-            self._source = RealDisk().open(path)
-        finally:
-            with suppress(FileNotFoundError):
-                path.unlink()
-        self.size = self._source.size
+
+class _Exported:
+    """A `StoredSnapshot` that a machine on disk has opened. It has one reader at a time."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file, self.size = file, file.seek(0, os.SEEK_END)
 
     async def read(self, offset: int, size: int) -> bytes:
         try:
-            return await trio.to_thread.run_sync(partial(self._source.read_at, size, offset))
-        except OSError as error:
+            return await trio.to_thread.run_sync(self._read, offset, size)
+        except Exception as error:
             raise StorageError(f"a snapshot cannot be read: {error}") from error
 
+    def _read(self, offset: int, size: int) -> bytes:
+        self._file.seek(offset)
+        return self._file.read(size)
+
     def close(self) -> None:
-        Thread(target=self._source.close, daemon=True).start()  # freeing gigabytes takes a while
+        Thread(target=self._file.close, daemon=True).start()  # freeing gigabytes takes a while

@@ -8,38 +8,41 @@ mix, and a server that has lost its turn knows that its write has failed.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from enum import IntEnum
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 from pathlib import Path
 from threading import Condition
-from typing import Any, Final
-from zlib import crc32
+from typing import Any, BinaryIO, Final
+from weakref import WeakValueDictionary
 
 import cbor2
 from attrs import asdict, define, field
 
-from quorum import Entries, OnDisk, StateMachine, StorageError, UnsupportedFormat
-from quorum.errors import how_to_rejoin
-from quorum_sqlite.pages import (
-    DAMAGED,
-    ZEROS,
-    PageFile,
-    Patches,
-    StagedPages,
-    View,
-    patched,
-    with_new_schema_cookie,
-)
+from quorum import Entries, OnDisk, StateMachine
+from quorum_sqlite.checkpoints import Checkpoints
+from quorum_sqlite.frames import Frames, PageMap
+from quorum_sqlite.pages import ZEROS, PageFile, Patches, View, patched, with_new_schema_cookie
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
 from quorum_sqlite.redo_log import RedoLog
 from quorum_sqlite.shared import SharedPages, seal_leftover
-from quorumkit.system import sync_directory, sync_file
+from quorum_sqlite.snapshots import Digests, open_snapshot, read_snapshot
 
-MAGIC: Final = b"quorum.sqlite.pages/1\n"
-"""The beginning of snapshots and checkpoints, with the version of their format."""
+RECENT_FRAMES_MAX = 4096
+"""A checkpoint is taken when small commits have appended so many frames."""
+
+SMALL_PAGES_MAX = 1024
+SMALL_PARTS_MAX = 8
+"""A commit of this size joins the recent frames and the redo log, which is quicker than a checkpoint."""
+
+PROGRESS_PARTS: Final = 200
+"""The progress of a huge write is logged after each so many parts."""
+
+log = logging.getLogger("quorum.sqlite")
 
 
 class Step(IntEnum):
@@ -91,12 +94,17 @@ class State:
 class PageMachine(StateMachine, OnDisk):
     """Applies changes of pages. `lock` guards the state, the file and its views."""
 
+    digest_format = b"checksums"
+
     def __init__(self) -> None:
         self.lock = Condition()
         self.on_change: Callable[[], None] = lambda: None
         """Is called under the lock, after each change of the state."""
         self.shared = SharedPages()
-        self._is_open = False
+        self.own_writes: WeakValueDictionary[bytes, PageMap] = WeakValueDictionary()
+        """The pages of this server's commit, by its ID. They need not be written a second time."""
+        self._digests = Digests(self.lock)
+        self._is_open = self._is_checkpoint_due = False
 
     def view(self) -> View:
         """Return the database as it is now."""
@@ -114,17 +122,28 @@ class PageMachine(StateMachine, OnDisk):
 
     def apply(self, entries: Entries) -> list[None]:
         """See `StateMachine.apply`."""
-        self.redo_log.append(entries.last, entries.payloads)
+        decoded = list(map(cbor2.loads, entries.payloads))
+        self._add_to_redo_log(entries, decoded)
         with self.lock:
-            self._apply_all(entries.payloads)
+            self._apply_all(decoded)
             self.on_change()
-        if len(self.file.recent) >= self.file.RECENT_PAGES_MAX:
+        if self._is_checkpoint_due:
             self.sync(entries.last)
         return [None] * len(entries)
 
-    def _apply_all(self, payloads: Iterable[bytes]) -> None:
-        for payload in payloads:
-            sender, steps, *turn = cbor2.loads(payload)
+    def _add_to_redo_log(self, entries: Entries, decoded: list[Any]) -> None:
+        """Make sure that a restart restores each commit that these entries may show."""
+        writes = [step[4:6] for entry in decoded for step in entry[1] if step[0] == Step.WRITE]
+        may_commit = any(part + 1 == parts for part, parts in writes)
+        is_large = any(parts > SMALL_PARTS_MAX for _, parts in writes)
+        if not may_commit and (is_large or self.redo_log.has_skipped):
+            return self.redo_log.skip(entries.last)
+        if self.redo_log.has_skipped:
+            self.sync(self.redo_log.index)
+        return self.redo_log.append(entries.last, entries.payloads)
+
+    def _apply_all(self, decoded: Iterable[Any]) -> None:
+        for sender, steps, *turn in decoded:
             for kind, *arguments in steps:
                 needs_turn = turn and kind in (Step.WRITE, Step.LEAVE)
                 if not needs_turn or self._has_turn(sender, *turn):
@@ -149,8 +168,8 @@ class PageMachine(StateMachine, OnDisk):
             case Step.REPAIR, [pages]:
                 for number, since, page in pages:
                     if state.wanted.get(number) == since:
-                        self.shared.seal()
                         self.file.repair(number, page)
+                        self.shared.publish(self.file, state.id, state.count)
                         del state.wanted[number]
         state.wanted = {page: since for page, since in state.wanted.items() if page < state.count}
         state.turns += queue[:1] != before[:1]
@@ -167,19 +186,41 @@ class PageMachine(StateMachine, OnDisk):
         if part != (state.staged_parts if id == state.staged_id else 0):
             return
         if part == 0:
-            self._staged = StagedPages(self.directory)
+            self._replace_staged(self.own_writes.pop(id, None))
         for number, patches in changes.items():
-            self._staged[number] = patched(self.page(number), patches)
+            self._staged.add(number, patched(self.page(number), patches))
         state.staged_id, state.staged_parts = id, part + 1
+        if state.staged_parts % PROGRESS_PARTS == 0:
+            log.info("%d %% of a large commit have arrived", 100 * state.staged_parts // parts)
         if state.staged_parts < parts:
             return
-        staged, self._staged = self._staged, StagedPages(self.directory)
-        self.shared.add(_changed_pages(staged, range(state.count, count)), id, count)
-        for number, page in _changed_pages(staged, range(state.count, count)):
-            self.file.change(number, page)
+        staged = self._replace_staged()
+        self._commit(staged, id, count)
         state.wanted |= {number: id for number in state.wanted if number in staged}
         state.id, state.count, state.last_writes[sender] = id, count, id
         state.staged_id, state.staged_parts = b"", 0
+
+    def _replace_staged(self, adopted: PageMap | None = None) -> Frames:
+        old, self._staged = self._staged, Frames(self.directory, adopted)
+        self._is_checkpoint_due |= old.saved is not None  # only that frees its file
+        return old
+
+    def _commit(self, staged: Frames, id: bytes, count: int) -> None:
+        """Make staged pages visible. Those of a large write stay where they are."""
+        for number in range(self.state.count, count):
+            if number not in staged:  # SQLite does not write new pages that are free
+                staged.add(number, ZEROS)
+        if len(staged) > SMALL_PAGES_MAX:
+            self._close_recent(staged)
+        else:
+            self.file.append((number, staged[number]) for number in staged)
+            self.shared.publish(self.file, id, count)
+            self._is_checkpoint_due |= self.file.changes.length >= RECENT_FRAMES_MAX
+
+    def _close_recent(self, *large_commit: Frames) -> None:
+        self.shared.seal()  # a checkpoint will overwrite pages that its readers may need
+        self.file.close_recent(*large_commit)
+        self._is_checkpoint_due = True
 
     def after_recovery(self, index: int, stamp: int) -> None:  # noqa: ARG002 - see the base class
         """Forget the servers of the old cluster, and make open connections read the schema."""
@@ -189,10 +230,9 @@ class PageMachine(StateMachine, OnDisk):
             self.state.last_writes.clear()
             if self.state.count:
                 self.state.id = index.to_bytes(12)
-                self.file.change(0, with_new_schema_cookie(self.page(0), self.state.id))
+                self.file.append([(0, with_new_schema_cookie(self.page(0), self.state.id))])
 
-    # The files. A checkpoint has the state, and the pages that the database file may still lack. It
-    # is replaced atomically before that file is changed, so a torn write there does no harm.
+    # The files; see `checkpoints.py`.
 
     def open(self, directory: Path | None) -> int:
         """See `OnDisk.open`."""
@@ -201,83 +241,48 @@ class PageMachine(StateMachine, OnDisk):
         seal_leftover(directory)
         for path in chain(directory.glob("incoming*"), directory.glob("journal-*")):
             path.unlink(missing_ok=True)
-        self.redo_log = RedoLog(directory, self._load_checkpoint())
+        self.checkpoints = Checkpoints(directory, self.lock, self.shared.drop_unpinned)
+        index, state, self.file, self._staged = self.checkpoints.load()
+        self.state, self.redo_log = State(**state), RedoLog(directory, index)
         for payloads in self.redo_log.replay():
-            self._apply_all(payloads)
+            self._apply_all(map(cbor2.loads, payloads))
         self._is_open = True
+        if self._is_checkpoint_due:
+            with suppress(OSError):  # a server with a full disk can still be read
+                self.sync(self.redo_log.index)
+        self.checkpoints.copy_in_background()
         return self.redo_log.index
 
-    def _load_checkpoint(self) -> int:
-        directory, checkpoint = self.directory, self.directory / "checkpoint"
-        if not checkpoint.exists():
-            self.state, self._staged = State(), StagedPages(directory)
-            self.file = PageFile(directory / "database")
-            return 0
-        _verify(checkpoint)
-        pages = _split(_chunks_of(checkpoint))
-        header, self._staged = _read_header(pages), StagedPages(directory)
-        self.state = State(**header["state"])
-        if header["staged"]:
-            self._staged.load(header["staged_file"], header["staged"])
-        self.file = PageFile(directory / header["file"])
-        self.file.write(zip(header["recent"], pages, strict=False), self.state.count)
-        return int(header["index"])
-
     def sync(self, index: int) -> None:
-        """See `OnDisk.sync`. Only this thread changes pages, so it reads them without the lock."""
-        file, recent, numbers = self.file, self.file.recent, sorted(self.file.recent)
-        self._staged.save()
-        staged_file = self._staged.saved_as
-        header = self._header(
-            index=index, file=file.path.name, recent=numbers, staged_file=staged_file
-        )
-        _save(self.directory / "checkpoint", chain([header], (recent[each] for each in numbers)))
+        """See `OnDisk.sync`. The pages are copied into the database file afterwards."""
+        with self.lock:
+            if self.file.changes.length:
+                self._close_recent()
+        self.checkpoints.save(index, asdict(self.state), self.file, self._staged)
         self.redo_log.clear(index)
-        with self.lock:
-            # A shared file that begins after this has a frame for each page that is written here.
-            self.shared.seal()
-            # A view may still read pages beyond the end.
-            count = max([self.state.count, *(view.count_in_file for view in file.views)])
-        file.write(((number, recent[number]) for number in numbers), count)
-        with self.lock:
-            file.forget_recent()
-        for path in chain(self.directory.glob("database*"), self.directory.glob("staged-*")):
-            if path.stem not in (file.path.name, staged_file):
-                path.unlink()
+        self._is_checkpoint_due = False
+        self.checkpoints.copy_in_background()
 
     def close(self) -> None:
         """See `OnDisk.close`. The database file is closed when its last view ends."""
         self.stop_sharing()
         if self._is_open:
             self.redo_log.close()
+            self.checkpoints.close()
 
-    def _header(self, **more: Any) -> bytes:
-        """Return the state and the numbers of the staged pages, padded to whole pages."""
-        state = asdict(self.state)
-        if not self.state.schedules:
-            del state["schedules"]  # so the digests of 0.4 still match
-        data = cbor2.dumps({"state": state, "staged": list(self._staged), **more})
-        data = MAGIC + len(data).to_bytes(8) + data
-        return data + bytes(-len(data) % PAGE)
+    # Snapshots and digests; see `snapshots.py`. Both raise `OSError` at a damaged page.
 
-    # Snapshots: the header, the pages of a staged write, and then all pages of the database.
+    def export(self) -> BinaryIO:
+        """See `OnDisk.export`."""
+        return open_snapshot(asdict(self.state), self._staged, self.view(), self.lock)
 
     def snapshot(self) -> Iterator[bytes]:
-        """See `StateMachine.snapshot`. The iterator raises `OSError` at a damaged page."""
-        staged = map(self._staged.__getitem__, list(self._staged))
-        return map(_undamaged, chain([self._header()], staged, self._all_pages(self.view())))
+        """See `StateMachine.snapshot`."""
+        return iter(partial(self.export().read, PAGES_MAX * PAGE), b"")
 
-    state_digest = snapshot
-
-    def _all_pages(self, view: View) -> Iterator[bytes]:
-        for first in range(0, view.count, PAGES_MAX):
-            with self.lock:
-                pages = view.read_many(range(first, min(first + PAGES_MAX, view.count)))
-            yield DAMAGED if DAMAGED in pages else b"".join(pages)
-
-    def export(self) -> Callable[[Path], None]:
-        """See `OnDisk.export`."""
-        return partial(_write_file, chunks=self.snapshot())
+    def state_digest(self) -> Iterator[bytes]:
+        """See `StateMachine.state_digest`. Staged pages are compared once they are committed."""
+        return chain([cbor2.dumps(asdict(self.state))], self._digests.checksums(self.view()))
 
     def restore(self, snapshot: bytes) -> None:
         """See `StateMachine.restore`."""
@@ -285,12 +290,7 @@ class PageMachine(StateMachine, OnDisk):
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """See `StateMachine.restore_chunks`. Open transactions go on with the old file."""
-        pages = _split(chunks)
-        header, staged = _read_header(pages), StagedPages(self.directory)
-        state = State(**header["state"])
-        for number in header["staged"]:
-            staged[number] = next(pages)
-        PageFile(self.directory / "incoming").write(enumerate(pages), state.count)
+        state, staged = read_snapshot(chunks, self.directory / "incoming")
 
         def install() -> None:
             path = self.directory / f"database-{os.urandom(8).hex()}"
@@ -298,82 +298,7 @@ class PageMachine(StateMachine, OnDisk):
                 (self.directory / f"incoming{suffix}").rename(path.with_suffix(suffix))
             with self.lock:
                 self.shared.seal()
-                self.state, self._staged, self.file = state, staged, PageFile(path)
+                self.state, self._staged, self.file = State(**state), staged, PageFile(path)
                 self.on_change()
 
         return install
-
-
-def _changed_pages(staged: StagedPages, added: range) -> Iterator[tuple[int, bytes]]:
-    for number in staged:
-        yield number, staged[number]
-    for number in added:
-        if number not in staged:  # SQLite does not write new pages that are free
-            yield number, ZEROS
-
-
-def _read_header(pages: Iterator[bytes]) -> dict[str, Any]:
-    data, start = next(pages), len(MAGIC) + 8
-    if not data.startswith(MAGIC):
-        raise UnsupportedFormat(
-            "this state is not of this release of quorumkit-sqlite: export it with the release "
-            "that wrote it, and use `quorum-sqlite import`"
-        )
-    end = start + int.from_bytes(data[len(MAGIC) : start])
-    data += b"".join(islice(pages, (end - 1) // PAGE))
-    return dict(cbor2.loads(data[start:end]))
-
-
-def _undamaged(chunk: bytes) -> bytes:
-    if chunk == DAMAGED:
-        raise OSError("a page of the database is damaged, and waits for its repair")
-    return chunk
-
-
-def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the whole pages in a stream."""
-    rest = b""
-    for chunk in chunks:
-        data = rest + chunk
-        end = len(data) - len(data) % PAGE
-        yield from (data[offset : offset + PAGE] for offset in range(0, end, PAGE))
-        rest = data[end:]
-
-
-def _chunks_of(path: Path) -> Iterator[bytes]:
-    with path.open("rb") as file:
-        yield from iter(partial(file.read, PAGES_MAX * PAGE), b"")
-
-
-def _write_file(path: Path, chunks: Iterable[bytes]) -> None:
-    with path.open("wb") as file:
-        file.writelines(chunks)
-
-
-def _save(path: Path, chunks: Iterable[bytes]) -> None:
-    """Replace a file atomically and durably. It ends with a checksum."""
-    unfinished, checksum = path.with_suffix(".new"), 0
-    try:
-        with unfinished.open("wb") as file:
-            for chunk in chunks:
-                file.write(chunk)
-                checksum = crc32(chunk, checksum)
-            file.write(checksum.to_bytes(4, "little"))
-            file.flush()
-            sync_file(file.fileno())
-        unfinished.replace(path)
-    finally:
-        unfinished.unlink(missing_ok=True)
-    sync_directory(path.parent)
-
-
-_CHECKSUM_OF_INTACT_FILE: Final = crc32(bytes(4))
-"""Any data, followed by its own CRC-32, has this CRC-32."""
-
-
-def _verify(path: Path) -> None:
-    checksum = 0
-    for chunk in _chunks_of(path):
-        checksum = crc32(chunk, checksum)
-    if checksum != _CHECKSUM_OF_INTACT_FILE:
-        raise StorageError(f"{path} is damaged. {how_to_rejoin(path.parents[1])}")

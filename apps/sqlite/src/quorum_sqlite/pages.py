@@ -1,27 +1,25 @@
-"""The pages of the database at one server: in its file, in memory, and as readers see them."""
+"""The pages of the database at one server: in its files, and as readers see them."""
 
 from __future__ import annotations
 
 import os
-import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 from weakref import WeakSet, finalize
 from zlib import crc32
 
-from quorum_sqlite.protocol import PAGE
-from quorumkit.system import sync_directory, sync_file
+from quorum_sqlite.frames import DAMAGED, Frames, PageMap, checksum, write_records
+from quorum_sqlite.protocol import PAGE, PAGES_MAX
+from quorumkit.system import sync_file
 
 ZEROS: Final = bytes(PAGE)
 
-DAMAGED: Final = b"\xff" * 16 + b"This page is damaged".ljust(PAGE - 16)
-"""Stands for a page whose content this server has lost. No page of SQLite begins like this."""
-
-MEMORY_PAGES_MAX: Final = 256
-"""A `PageMap` keeps so many pages in memory by default."""
+UNSYNCED_PAGES_MAX: Final = 32 * PAGES_MAX
+"""The database file is synced this often, so that a sync of Raft's log never waits behind more."""
 
 OVERLAYS_MAX: Final = 256
 """A view copies the pages of its overlays when it has more of them."""
@@ -73,110 +71,43 @@ def with_new_schema_cookie(first_page: bytes, seed: bytes) -> bytes:
     return patched(first_page, [(SCHEMA_COOKIE.start, cookie.to_bytes(4))])
 
 
-def write_all(descriptor: int, data: bytes, offset: int) -> None:
-    """Write all of the data at this offset, or raise `OSError`."""
-    while data:  # on a full disk the first write is short, and the second one raises the error
-        count = os.pwrite(descriptor, data, offset)
-        data, offset = data[count:], offset + count
+def packed_checksum(number: int, page: bytes) -> bytes:
+    """Return the checksum of a page as it is stored."""
+    return _CHECKSUM.pack(checksum(number, page))
 
 
-class PageMap:
-    """Pages by number. Those that exceed a limit are kept in a file without a name."""
+class Changes(NamedTuple):
+    """The frames by which one state differs from the database file. Later commits add none."""
 
-    def __init__(self, directory: Path, memory_pages_max: int = MEMORY_PAGES_MAX) -> None:
-        self._directory, self._memory_pages_max = directory, memory_pages_max
-        self._pages: dict[int, bytes | int] = {}
-        """The page itself, or its offset in the file."""
-        self._descriptor: int | None = None
+    closed: tuple[Frames, ...]
+    """Files that grow no more, and wait for the checkpoint. The oldest comes first."""
+    recent: Frames
+    """The file to which small commits are appended."""
+    length: int
+    """The number of its frames that belong to this state."""
 
-    def __len__(self) -> int:
-        return len(self._pages)
-
-    def __iter__(self) -> Iterator[int]:
-        return iter(self._pages)
-
-    def __contains__(self, number: int) -> bool:
-        return number in self._pages
-
-    def __getitem__(self, number: int) -> bytes:
-        place = self._pages[number]
-        if isinstance(place, bytes):
-            return place
-        assert self._descriptor is not None
-        record = os.pread(self._descriptor, PAGE + _CHECKSUM.size, place)
-        if record[PAGE:] != _checksum(number, record[:PAGE]):
-            raise OSError(f"a temporary file in {self._directory} is damaged: check the disk")
-        return record[:PAGE]
-
-    def __setitem__(self, number: int, page: bytes) -> None:
-        place = self._pages.get(number)
-        if place is None and len(self) >= self._memory_pages_max:
-            place = (len(self) - self._memory_pages_max) * (PAGE + _CHECKSUM.size)
-        if not isinstance(place, int):
-            self._pages[number] = page
-            return
-        if self._descriptor is None:
-            with tempfile.TemporaryFile(dir=self._directory) as file:
-                self._descriptor = os.dup(file.fileno())
-            finalize(self, os.close, self._descriptor)
-        write_all(self._descriptor, page + _checksum(number, page), place)
-        self._pages[number] = place
-
-
-class StagedPages(PageMap):
-    """The pages of a write whose last part has not yet arrived. Each of them is set only once.
-
-    The parts of a large write span many checkpoints. Each checkpoint appends only the new pages to
-    one file, because copying all of them each time would take quadratic time.
-    """
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.saved_as: str | None = None
-        """The name of that file, once it exists."""
-        self._saved = 0
-
-    def save(self) -> None:
-        """Make all pages durable."""
-        if self._saved == len(self):
-            return
-        self.saved_as = self.saved_as or f"staged-{os.urandom(8).hex()}"
-        with (self._directory / self.saved_as).open("ab") as file:
-            for number in islice(self, self._saved, None):
-                page = self[number]
-                file.write(page + _checksum(number, page))
-            file.flush()
-            sync_file(file.fileno())
-        sync_directory(self._directory)
-        self._saved = len(self)
-
-    def load(self, name: str, numbers: Iterable[int]) -> None:
-        """Add the pages of a saved file. One that is damaged will be repaired like any other."""
-        with (self._directory / name).open("rb") as file:
-            for number in numbers:
-                page, checksum = file.read(PAGE), file.read(_CHECKSUM.size)
-                self[number] = page if checksum == _checksum(number, page) else DAMAGED
-
-
-def _checksum(number: int, page: bytes) -> bytes:
-    """Return a checksum that also detects a page at the wrong place."""
-    return _CHECKSUM.pack(crc32(page, number))
+    def find(self, number: int) -> tuple[Frames, int] | None:
+        """Return the file and the position of a page, or None if the database file has it."""
+        if (position := self.recent.find(number, self.length)) >= 0:
+            return self.recent, position
+        for frames in reversed(self.closed):
+            if number in frames:
+                return frames, frames.find(number, len(frames))
+        return None
 
 
 class PageFile:
-    """The database file, and the pages that have changed since it was last written.
+    """The database file, and the frames that it lacks. Use it under the lock of the machine.
 
     A second file has a checksum for each page. Without it, the next transaction that changes a
     damaged page would copy the damage to all servers.
     """
 
-    RECENT_PAGES_MAX = 4096
-    """So many changed pages stay in memory. The Raft log is their write-ahead log."""
-
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, closed: tuple[Frames, ...] = ()) -> None:
         self.path = path
         self._pages, self._checksums = self._open(path), self._open(path.with_suffix(".checksums"))
-        self.recent = PageMap(path.parent, self.RECENT_PAGES_MAX)
+        self.changes = Changes(closed, Frames(path.parent), 0)
+        """Those of the present state."""
         self.views: WeakSet[View] = WeakSet()
         self.damaged: set[int] = set()
         """The pages that were found to be damaged, and wait for their repair."""
@@ -188,111 +119,141 @@ class PageFile:
 
     def read(self, number: int) -> bytes:
         """Return the present content of a page, or `DAMAGED`."""
-        if number in self.recent:
-            return self.recent[number]
-        return self.read_many(range(number, number + 1))[0]
-
-    def read_many(self, numbers: range) -> list[bytes]:
-        """Return consecutive pages, with two system calls at most."""
-        recent, pages, data, checksums = self.recent, [], b"", b""
-        if not all(number in recent for number in numbers):
-            data, checksums = self._read_files(numbers)
-        for position, number in enumerate(numbers):
-            if number in recent:
-                page = recent[number]
-            else:
-                page = data[position * PAGE : (position + 1) * PAGE]
-                stored = checksums[position * _CHECKSUM.size : (position + 1) * _CHECKSUM.size]
-                page = page if stored == _checksum(number, page) and page else DAMAGED
-            if page == DAMAGED:
-                self.damaged.add(number)
-            pages.append(page)
-        return pages
-
-    def _read_files(self, numbers: range) -> tuple[bytes, bytes]:
-        first, count, size = numbers.start, len(numbers), _CHECKSUM.size
-        try:
-            data = os.pread(self._pages, count * PAGE, first * PAGE)
-            return data, os.pread(self._checksums, count * size, first * size)
-        except OSError:  # a bad sector is repaired like any other damage
-            return b"", b""
-
-    def change(self, number: int, page: bytes) -> None:
-        """Replace a page. Each view gets the old one first."""
-        if views := [view for view in self.views if view.reads_from_file(number)]:
-            old = self.read(number)
-            for view in views:
-                view.keep(number, old)
-        self.recent[number] = page
+        found = self.changes.find(number)
+        page = found[0].read(found[1]) if found else self.read_stored(range(number, number + 1))[0]
         (self.damaged.add if page == DAMAGED else self.damaged.discard)(number)
+        return page
+
+    # Commits.
+
+    def append(self, pages: Iterable[tuple[int, bytes]]) -> None:
+        """Add a small commit to the recent frames."""
+        closed, recent, _ = self.changes
+        for number, page in pages:
+            recent.add(number, page)
+            (self.damaged.add if page == DAMAGED else self.damaged.discard)(number)
+        with suppress(OSError):  # on a full disk, some of them can wait in memory
+            recent.file.flush()
+        self.changes = Changes(closed, recent, len(recent))
+
+    def close_recent(self, *large_commit: Frames) -> None:
+        """Begin a new file for recent frames. The file of a large commit comes before that one."""
+        closed, recent, length = self.changes
+        closed += (recent, *large_commit) if length else large_commit
+        self.changes = Changes(closed, Frames(self.path.parent), 0)
+        for number in list(self.damaged):
+            self.read(number)  # the commit may have replaced it
 
     def repair(self, number: int, page: bytes) -> None:
         """Put the right content in the place of a damaged page. Views see it, too."""
-        if self.read(number) == DAMAGED:
-            self.recent[number] = page
-            self.damaged.discard(number)
+        if self.read(number) != DAMAGED:
+            return
+        if found := self.changes.find(number):
+            found[0].repaired[found[1]] = page
+        else:
+            with suppress(OSError):  # then only the open transactions fail
+                self._write({number: page})
+        self.append([(number, page)])
 
-    def write(self, pages: Iterable[tuple[int, bytes]], count: int) -> None:
-        """Write pages with their checksums, cut the files to `count` pages, and sync them."""
-        for number, page in pages:
-            write_all(self._pages, page, number * PAGE)
-            write_all(self._checksums, _checksum(number, page), number * _CHECKSUM.size)
+    # The database file alone. A checkpoint writes only pages that have frames, so it needs no lock.
+
+    def read_stored(self, numbers: range) -> list[bytes]:
+        """Return consecutive pages, with two system calls. Some may be `DAMAGED`."""
+        data, checksums = _read(self._pages, numbers, PAGE), self.stored_checksums(numbers)
+        return [
+            page if page and stored == packed_checksum(number, page) else DAMAGED
+            for number, page, stored in zip(numbers, data, checksums, strict=True)
+        ]
+
+    def stored_checksums(self, numbers: range) -> list[bytes]:
+        """Return the checksums of consecutive pages."""
+        return _read(self._checksums, numbers, _CHECKSUM.size)
+
+    def keep_for_views(self, numbers: Iterable[int]) -> None:
+        """Give each view the old content of these pages, if it would notice their change."""
+        views = list(self.views)
+        for number in numbers:
+            if readers := [view for view in views if view.reads_from_file(number)]:
+                (old,) = self.read_stored(range(number, number + 1))
+                for view in readers:
+                    view.kept[number] = old
+
+    def _write(self, pages: Mapping[int, bytes]) -> None:
+        checksums = {number: packed_checksum(number, page) for number, page in pages.items()}
+        write_records(self._pages, pages, PAGE)
+        write_records(self._checksums, checksums, _CHECKSUM.size)
+
+    def write_durably(self, pages: Iterator[tuple[int, bytes]], count: int) -> None:
+        """Write any number of pages, cut the files to `count` pages, and sync them."""
+        written = 0
+        while batch := dict(islice(pages, PAGES_MAX)):
+            self._write(batch)
+            written += len(batch)
+            if written % UNSYNCED_PAGES_MAX == 0:
+                sync_file(self._pages)
         for descriptor, size in ((self._pages, PAGE), (self._checksums, _CHECKSUM.size)):
             os.ftruncate(descriptor, count * size)
             sync_file(descriptor)
 
-    def forget_recent(self) -> None:
-        """Read the recent pages from the file from now on."""
-        self.recent = PageMap(self.path.parent, self.RECENT_PAGES_MAX)
+    def forget(self, copied: Frames) -> None:
+        """Read these pages from the database file from now on. Older views keep the frames."""
+        closed = tuple(each for each in self.changes.closed if each is not copied)
+        self.changes = self.changes._replace(closed=closed)
+
+
+def _read(descriptor: int, positions: range, size: int) -> list[bytes]:
+    """Return consecutive records. Those that cannot be read are short."""
+    try:
+        data = os.pread(descriptor, len(positions) * size, positions.start * size)
+    except OSError:  # a bad sector is repaired like any other damage
+        data = b""
+    return [data[offset : offset + size] for offset in range(0, len(positions) * size, size)]
 
 
 class View:
     """The database as one transaction sees it. Use it only under the lock of the machine.
 
-    A view delays no commit: it keeps the old content of each page that is overwritten. Overlays are
-    the pages that its own connection has committed since, while a cursor stayed open. With a
-    `base`, the view begins with the pages of that older view, and not with the present ones.
+    A view delays neither commits nor checkpoints. It holds on to its frames, and keeps the old
+    content of each page that a checkpoint overwrites. Overlays are the pages that its own
+    connection has committed since, while a cursor stayed open.
     """
 
-    def __init__(
-        self, file: PageFile, state_id: bytes, count: int, base: View | None = None
-    ) -> None:
+    def __init__(self, file: PageFile, state_id: bytes, count: int) -> None:
         self.state_id, self.count = state_id, count
         self.count_in_file = count
-        self._source: PageFile | View = base or file
-        self._kept = PageMap(file.path.parent)
+        self.kept = PageMap(file.path.parent)
+        """Pages that the database file has had when this view began."""
+        self._file, self._changes = file, file.changes
         self._overlays: list[PageMap] = []
         self._ahead: dict[range, list[bytes]] = {}
-        if base is None:
-            file.views.add(self)
+        file.views.add(self)
+
+    def later(self, length: int, state_id: bytes, count: int) -> View:
+        """Return the view of a later state, which has so many of the same recent frames."""
+        view = View(self._file, state_id, count)
+        view.kept, view._changes = self.kept, self._changes._replace(length=length)
+        return view
 
     def reads_from_file(self, number: int) -> bool:
-        """Return whether this view would notice a change of this page in the file."""
-        return number < self.count_in_file and number not in self._kept
-
-    def keep(self, number: int, page: bytes) -> None:
-        """Save a page that is about to change."""
-        self._kept[number] = page
+        """Return whether this view would notice a change of this page in the database file."""
+        is_elsewhere = number in self.kept or self._changes.find(number)
+        return number < self.count_in_file and not is_elsewhere
 
     def advance(self, pages: PageMap, state_id: bytes, count: int) -> None:
         """Include a transaction."""
         if len(self._overlays) == OVERLAYS_MAX:
+            merged = PageMap(self._file.path.parent)
             for overlay in self._overlays:
                 for number in overlay:
-                    self._kept[number] = overlay[number]
-            self._overlays.clear()
+                    merged[number] = overlay[number]
+            self._overlays = [merged]
         self._overlays.append(pages)
         self._ahead.clear()
         self.state_id, self.count = state_id, count
 
     def read(self, number: int) -> bytes:
         """Return a page, or `DAMAGED`."""
-        for overlay in reversed(self._overlays):
-            if number in overlay:
-                return overlay[number]
-        if number in self._kept:
-            return self._kept[number]
-        return self._source.read(number) if number < self.count_in_file else ZEROS
+        return self.read_many(range(number, number + 1))[0]
 
     def read_ahead(self, numbers: range) -> None:
         """Read the pages now that the next call of `read_many` will probably ask for."""
@@ -302,7 +263,32 @@ class View:
         """Return consecutive pages."""
         if numbers in self._ahead:
             return self._ahead.pop(numbers)
-        if self._overlays or numbers.stop > self.count_in_file:
-            return [self.read(number) for number in numbers]
-        kept, pages = self._kept, zip(numbers, self._source.read_many(numbers), strict=True)
-        return [kept[number] if number in kept else page for number, page in pages]  # noqa: SIM401 - not a dict
+        pages = list(map(self._read_elsewhere, numbers))
+        if not all(pages):
+            stored = self._file.read_stored(numbers)
+            pages = [page or other for page, other in zip(pages, stored, strict=True)]
+        for number, page in zip(numbers, pages, strict=True):
+            if page == DAMAGED:
+                self._file.read(number)  # this asks for a repair, unless the page has changed since
+        return pages
+
+    def _read_elsewhere(self, number: int) -> bytes:
+        """Return a page, or nothing if the database file has it."""
+        for overlay in reversed(self._overlays):
+            if number in overlay:
+                return overlay[number]
+        if number >= self.count_in_file:
+            return ZEROS
+        if found := self._changes.find(number):
+            return found[0].read(found[1])
+        return self.kept[number] if number in self.kept else b""  # noqa: SIM401 - not a dict
+
+    def checksums(self, numbers: range) -> bytes:
+        """Return the recorded checksums of consecutive pages, for a view without overlays."""
+        checksums = self._file.stored_checksums(numbers)
+        for place, number in enumerate(numbers):
+            if found := self._changes.find(number):
+                checksums[place] = _CHECKSUM.pack(found[0].entry(found[1])[2])
+            elif number in self.kept:
+                checksums[place] = packed_checksum(number, self.kept[number])
+        return b"".join(checksums)

@@ -4,6 +4,9 @@ Raft's log has the entries after the last checkpoint, but only a leader can say 
 committed. So the server also appends each run of entries that it applies to a redo log, which each
 checkpoint empties. That file is not synced, because no commit depends on it. It survives a crash of
 the process, but a power cut may take its end. The file `complete` tells these cases apart.
+
+The parts of a large write are left out, so that they are not written once more. They show nothing
+yet, and the machine takes a checkpoint before it shows the next commit.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ class RedoLog:
         self._path.touch()
         self.index = index
         """That of the last applied entry."""
+        self.has_skipped = False
+        """True if a run was left out since the checkpoint, so that no other can be appended."""
         self._is_marked = self._has_gap = False
 
     def replay(self) -> Iterator[Sequence[bytes]]:
@@ -65,10 +70,14 @@ class RedoLog:
             self._has_gap = True
             self._complete.unlink(missing_ok=True)
 
+    def skip(self, last: int) -> None:
+        """Leave a run out."""
+        self.index, self.has_skipped = last, True
+
     def clear(self, index: int) -> None:
         """Begin again after a checkpoint."""
         os.truncate(self._path, 0)
-        self.index = index
+        self.index, self.has_skipped = index, False
 
     def is_complete(self, last_index: int) -> bool:
         """Return whether no applied entry was lost. `last_index` is the end of Raft's log."""

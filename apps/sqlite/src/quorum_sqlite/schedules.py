@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from io import BytesIO
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import cbor2
 from attrs import evolve
@@ -82,16 +82,16 @@ class PagesAndSchedules(PageMachine):
         self.state.schedules = self._saved()
         super().sync(index)
 
-    def snapshot(self) -> Iterator[bytes]:
-        """See `StateMachine.snapshot`."""
+    def export(self) -> BinaryIO:
+        """See `OnDisk.export`."""
         self.state.schedules = self._saved()
-        return super().snapshot()
+        return super().export()
 
     def state_digest(self) -> Iterator[bytes]:
-        """Like `snapshot`, with the schedules in the form that all releases write alike."""
+        """Include the schedules in the form that all releases write alike."""
         is_comparable = self.schedules.has_common_digest
         self.state.schedules = self.schedules.state_digest() if is_comparable else b""
-        return super().snapshot()
+        return super().state_digest()
 
     def _saved(self) -> bytes:
         data = self._sessions.snapshot()

@@ -14,7 +14,8 @@ from typing import Final
 
 from attrs import define, field
 
-from quorum_sqlite.pages import DAMAGED, SCHEMA_COOKIE, PageMap, View, with_new_schema_cookie
+from quorum_sqlite.frames import DAMAGED, PageMap
+from quorum_sqlite.pages import SCHEMA_COOKIE, View, with_new_schema_cookie
 from quorum_sqlite.protocol import (
     NO_MAJORITY,
     PAGE,
@@ -36,9 +37,6 @@ from quorum_sqlite.writer import Commit, Turn, Writer
 
 COMMIT_SECONDS_MAX = 30.0
 """The outcome of a commit is unknown if this server has got nothing committed for so long."""
-
-APPLY_SECONDS_PER_PAGE: Final = 0.0005
-"""A commit waits so much longer for each page, because its last entry applies all of them."""
 
 REPAIR_SECONDS_MAX = 5.0
 """A read waits so long for the repair of a damaged page."""
@@ -325,8 +323,7 @@ class Session:
     def _has_ended(self, commit: Commit) -> bool:
         began = monotonic()
         while not commit.ended.wait(WAITING_SECONDS):
-            limit = COMMIT_SECONDS_MAX + APPLY_SECONDS_PER_PAGE * len(commit.numbers)
-            if monotonic() > max(began, self._writer.progress_at) + limit:
+            if monotonic() > max(began, self._writer.progress_at) + COMMIT_SECONDS_MAX:
                 return False
             self._reply(WAITING)
         return True

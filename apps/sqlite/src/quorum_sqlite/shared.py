@@ -1,14 +1,15 @@
 """Lets connections read the database without a request. `shared.h` has the layout, and their side.
 
-The *shared file* has each version of each changed page (a *frame*), as SQLite's WAL does, and an
-index that connections map into memory. A state is known by its last frame. A page without a frame
-is read from the database file. The index also has the end of the server's read lease, until which a
-transaction may begin on the newest state without asking. The file is never synced or recovered.
+The *shared file* is an index of the recent frames (see `frames.py`), which connections map into
+memory. A state is known by its last frame. A page without a frame is read from the database file.
+The index also has the end of the server's read lease, until which a transaction may begin on the
+newest state without asking. The file is never synced or recovered, and the server never relies on it.
 
-The server *seals* the file before any change that it does not append, such as a checkpoint. The
-next request creates a new one. A transaction that meets a seal or a damaged page, or begins to
-write, continues through the server, on the same state. Until then it *pins* the file with a shared
-`flock`. That only tells the server to keep the old pages, so a reader delays no writer.
+The server *seals* the file when it closes the recent frames, for a large commit or a checkpoint.
+The first request after that checkpoint creates a new one. A transaction that meets a seal or any
+damage, or begins to write, continues through the server, on the same state. Until then it *pins*
+the file with a shared `flock`. That only tells the server to keep the old pages, so a reader delays
+no writer.
 """
 
 from __future__ import annotations
@@ -17,27 +18,22 @@ import fcntl
 import mmap
 import os
 import time
-from collections.abc import Iterator
 from contextlib import suppress
 from ctypes import PyDLL, c_char, c_char_p, c_uint32, c_uint64, c_void_p
 from functools import partial
 from hashlib import blake2b
-from itertools import islice
 from pathlib import Path
 from threading import Lock
 from typing import Any, Final
 from weakref import finalize
-from zlib import crc32
 
 from quorum_sqlite.extension import LIBRARY
-from quorum_sqlite.pages import PageFile, View, write_all
-from quorum_sqlite.protocol import PAGE, RequestFailed
+from quorum_sqlite.frames import write_all
+from quorum_sqlite.pages import PageFile, View
+from quorum_sqlite.protocol import RequestFailed
 
-SHARED_NAME: Final = "shared"
+SHARED_NAME: Final = "shared-2"
 """The file's name in the folder `state`. Another layout needs another name."""
-
-COMMIT_PAGES_MAX: Final = 1024
-"""A larger commit seals the file, so that its pages are not copied once more."""
 
 SEALED_FILES_MAX: Final = 8
 """While long transactions pin so many sealed files, new ones read through the server."""
@@ -66,7 +62,7 @@ def _index_function(name: str, *arguments: Any) -> Any:
     return function
 
 
-_initialize = _index_function("quorum_initialize", c_uint64, c_char_p)
+_initialize = _index_function("quorum_initialize", c_uint64, c_char_p, c_char_p)
 _add_frame = _index_function("quorum_add_frame", c_uint32, c_uint32, c_uint32)
 _publish = _index_function("quorum_publish", c_uint32, c_uint32, c_uint64)
 _set_times = _index_function("quorum_set_times", c_uint64, c_uint64)
@@ -137,9 +133,10 @@ class SharedPages:
 
     def share(self, file: PageFile, state_id: bytes, count: int) -> tuple[int, int]:
         """Return the ID of a shared file with the present state, and its last frame; or zeros."""
-        self._drop_unpinned()
-        has_room = len(file.recent) < file.RECENT_PAGES_MAX and len(self._sealed) < SEALED_FILES_MAX
-        if self._present is None and has_room and lease_time() >= self._retry_at:
+        self.drop_unpinned()
+        fits = not file.changes.closed and file.changes.length < FRAMES_MAX
+        has_room = len(self._sealed) < SEALED_FILES_MAX and lease_time() >= self._retry_at
+        if self._present is None and fits and has_room:
             try:
                 self._present = _SharedFile(file, state_id, count)
             except OSError:
@@ -147,17 +144,13 @@ class SharedPages:
             self._write_times()
         return (self._present.id, self._present.last) if self._present else (0, 0)
 
-    def add(self, pages: Iterator[tuple[int, bytes]], state_id: bytes, count: int) -> None:
-        """Publish a commit before it is applied. Seal the file if that or the disk has no room."""
-        self._drop_unpinned()
-        if self._present is None:
-            return
-        changes = dict(islice(pages, COMMIT_PAGES_MAX + 1))
-        if len(changes) <= COMMIT_PAGES_MAX and self._present.last + 2 * len(changes) < FRAMES_MAX:
-            with suppress(OSError):
-                self._present.add(changes, state_id, count)
-                return
-        self.seal()
+    def publish(self, file: PageFile, state_id: bytes, count: int) -> None:
+        """Publish the frames that were appended. Seal the file if it has no room for them."""
+        self.drop_unpinned()
+        if file.changes.length >= FRAMES_MAX:
+            self.seal()
+        elif self._present is not None:
+            self._present.publish(state_id, count)
 
     def seal(self) -> None:
         """Make all transactions continue through the server."""
@@ -165,7 +158,7 @@ class SharedPages:
             self._present.seal()
             self._sealed.append(self._present)
             self._present = None
-        self._drop_unpinned()
+        self.drop_unpinned()
 
     def stop(self) -> bool:
         """Seal the file, and create no other. Return whether a transaction still pins one."""
@@ -173,8 +166,9 @@ class SharedPages:
         self.seal()
         return bool(self._sealed)
 
-    def _drop_unpinned(self) -> None:
-        self._sealed = [each for each in self._sealed if not each.discard_unless_pinned()]
+    def drop_unpinned(self) -> None:
+        """Forget the sealed files whose transactions have ended, and the pages kept for them."""
+        self._sealed = [each for each in self._sealed if each.is_pinned()]
 
     def view(self, shared_id: int, last: int) -> View:
         """Return the state on which a transaction has begun without a request."""
@@ -187,78 +181,52 @@ class SharedPages:
 
 
 class _SharedFile:
-    """One shared file, which begins with the pages that the database file lacks."""
+    """The index of one file of recent frames. It numbers them from 1."""
 
     def __init__(self, file: PageFile, state_id: bytes, count: int) -> None:
         self.id, self.last = int.from_bytes(os.urandom(8)), 0
-        self._file, self._path = file, file.path.with_name(SHARED_NAME)
-        self._frames: dict[int, list[tuple[int, int]]] = {}
-        """The frames of each page, with their checksums. The first is from before any change."""
+        self._frames, self._path = file.changes.recent, file.path.with_name(SHARED_NAME)
         self._states: dict[int, tuple[bytes, int]] = {}
         """The ID and the number of pages of each state, by its last frame."""
-        self._count_max = count
-        self._at_seal: View | None = None
+        self._first = View(file, state_id, count)
+        """What the later states read from the database file, this one reads there too."""
+        self._frames.file.create()
         unfinished = self._path.with_suffix(".new")
         try:
             self._descriptor = os.open(unfinished, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
             finalize(self, os.close, self._descriptor)
             write_all(self._descriptor, bytes(INDEX_BYTES), 0)  # a full disk must fail here
             self.index = _map_index(self._descriptor)
-            _initialize(self.index, self.id, os.fsencode(file.path.name))
-            self._append([(each, file.recent[each]) for each in file.recent], state_id, count)
+            names = os.fsencode(file.path.name), os.fsencode(self._frames.file.name)
+            _initialize(self.index, self.id, *names)
+            self.publish(state_id, count)
             unfinished.replace(self._path)
         finally:
             unfinished.unlink(missing_ok=True)
 
-    def add(self, pages: dict[int, bytes], state_id: bytes, count: int) -> None:
-        """Append a commit. Old pages come first, because `view` needs them after a checkpoint."""
-        unsaved = [each for each in pages if each not in self._frames and each < self._count_max]
-        old = [(number, self._file.read(number)) for number in unsaved]
-        self._append([*old, *pages.items()], state_id, count)
-
-    def _append(self, pages: list[tuple[int, bytes]], state_id: bytes, count: int) -> None:
-        write_all(self._descriptor, b"".join([page for _, page in pages]), _offset(self.last + 1))
-        for number, page in pages:
-            self.last += 1
-            checksum = crc32(page, number)
-            _add_frame(self.index, self.last, number, checksum)
-            self._frames.setdefault(number, []).append((self.last, checksum))
-        self._states[self.last], self._count_max = (state_id, count), max(count, self._count_max)
+    def publish(self, state_id: bytes, count: int) -> None:
+        """Add the new frames to the index, and then the state that they make."""
+        for position in range(self.last, len(self._frames)):
+            number, frame, checksum = self._frames.entry(position)
+            _add_frame(self.index, frame + 1, number, checksum)
+        self.last = len(self._frames)
+        self._states[self.last] = state_id, count
         _publish(self.index, self.last, count, state_tag(state_id))
 
     def seal(self) -> None:
-        """Stop the readers, and from now on keep the old content of each page that changes."""
+        """Stop the readers."""
         _seal(self.index)
-        self._at_seal = View(self._file, b"", self._count_max)
         with suppress(OSError):
             self._path.unlink()
 
-    def discard_unless_pinned(self) -> bool:
-        """Free the space, although idle connections keep the file open. Return False if pinned."""
+    def is_pinned(self) -> bool:
+        """Return whether a transaction that has made no request still uses this sealed file."""
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            return False
-        with suppress(OSError):
-            os.ftruncate(self._descriptor, INDEX_BYTES)
-        return True
+            return True
+        return False
 
     def view(self, last: int) -> View:
         """Return the state that ends with this frame."""
-        view = View(self._file, *self._states[last], base=self._at_seal)
-        if last < self.last:
-            for number, frames in self._frames.items():
-                if frames[-1][0] > last and number < view.count:
-                    earlier = [each for each in frames if each[0] <= last]
-                    view.keep(number, self._read(number, *max(earlier, default=frames[0])))
-        return view
-
-    def _read(self, number: int, frame: int, checksum: int) -> bytes:
-        page = os.pread(self._descriptor, PAGE, _offset(frame))
-        if crc32(page, number) != checksum:
-            raise OSError(f"{self._path} is damaged: check the disk")
-        return page
-
-
-def _offset(frame: int) -> int:
-    return INDEX_BYTES + (frame - 1) * PAGE
+        return self._first.later(last, *self._states[last])

@@ -22,8 +22,9 @@ from typing import Any, Final
 import cbor2
 from attrs import define, field
 
+from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.machine import PageMachine, Step
-from quorum_sqlite.pages import DAMAGED, PageMap, View, differences
+from quorum_sqlite.pages import View, differences
 from quorum_sqlite.protocol import NO_MAJORITY, PAGES_MAX, TurnLost
 
 PART_PAGES_MAX: Final = 128
@@ -134,6 +135,7 @@ class Writer:
             self._commits_in_a_row = self._commits_in_a_row + 1 if follows_own else 1
             gives_turn_back = not self._waiting and self._commits_in_a_row < KEEP_TURN_AFTER
             self._commit = commit = Commit(view.state_id, pages, numbers, count, gives_turn_back)
+            self.machine.own_writes[commit.id] = pages
             self.end_turn(turn)
             return commit
 

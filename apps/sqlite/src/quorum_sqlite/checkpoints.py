@@ -1,0 +1,237 @@
+"""Makes the state durable, and copies frames into the database file in the background.
+
+The file `checkpoint` has the state, and names the database file and the files of frames that it
+lacks. These steps make a power cut harmless at any moment:
+
+1. The frames are synced, and then `checkpoint` is replaced atomically. Only this delays entries.
+2. A thread copies the oldest of these files into the database file, and syncs that. A torn page
+   does no harm, because a restart still reads its frame.
+3. The thread replaces `checkpoint` by one without that file, and then removes the file.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from threading import Condition, Event, Lock, Thread
+from typing import Any, Final
+from zlib import crc32
+
+import cbor2
+from attrs import evolve, frozen
+
+from quorum import StorageError
+from quorum.errors import how_to_rejoin
+from quorum_sqlite.frames import DAMAGED, FrameFile, Frames, Saved
+from quorum_sqlite.pages import PageFile, packed_checksum
+from quorum_sqlite.protocol import PAGE, PAGES_MAX
+from quorum_sqlite.snapshots import read_header, split
+from quorumkit.durable_files import write_durably
+from quorumkit.system import sync_directory
+
+MAGIC: Final = b"quorum.sqlite.checkpoint/2\n"
+"""The beginning of `checkpoint`. Until 0.5, that began like a snapshot."""
+
+WAITING_FILES_MAX: Final = 32
+"""While so many files wait for the thread, the next checkpoint waits too, or stops the server."""
+
+RETRY_SECONDS = 2.0
+"""The pause after the thread could not write, as on a full disk."""
+
+_CHECKSUM_OF_INTACT_FILE: Final = crc32(bytes(4))
+"""Any data, followed by its own CRC-32, has this CRC-32."""
+
+log = logging.getLogger("quorum.sqlite")
+
+
+@frozen
+class _Checkpoint:
+    """What the file `checkpoint` says."""
+
+    index: int
+    state: dict[str, Any]
+    file: PageFile
+    closed: tuple[Frames, ...]
+    staged: Saved | None
+    staged_file: FrameFile | None
+
+    def frame_files(self) -> set[FrameFile]:
+        return {each.file for each in self.closed} | {*filter(None, [self.staged_file])}
+
+    def to_bytes(self) -> bytes:
+        closed = [each.saved for each in self.closed]
+        data = MAGIC + cbor2.dumps(
+            [self.index, self.state, self.file.path.name, closed, self.staged]
+        )
+        return data + crc32(data).to_bytes(4, "little")
+
+
+def _checkpoint_of(
+    index: int, state: dict[str, Any], file: PageFile, staged: Frames
+) -> _Checkpoint:
+    staged_file = staged.file if staged.saved else None
+    return _Checkpoint(index, state, file, file.changes.closed, staged.saved, staged_file)
+
+
+class _Abandoned(Exception):
+    """The server stops, or a snapshot has replaced the database file."""
+
+
+class Checkpoints:
+    """The checkpoints in one directory.
+
+    Args:
+        directory: that of the machine.
+        lock: that of the machine. It must not be held in a call of this object.
+        end_views: is called under that lock, and ends the views that nobody needs any more.
+
+    """
+
+    def __init__(self, directory: Path, lock: Condition, end_views: Callable[[], None]) -> None:
+        self._directory, self._path = directory, directory / "checkpoint"
+        self._lock, self._end_views = lock, end_views
+        self._saving, self._copying = Lock(), Lock()
+        """These guard the file `checkpoint` and the database file."""
+        self._has_thread = False
+        self._is_closed = Event()
+
+    def load(self) -> tuple[int, dict[str, Any], PageFile, Frames]:
+        """Return the index, the state, the database and the staged pages. Remove other frames."""
+        try:
+            index, state, file, staged = self._read()
+        except ValueError as error:
+            raise StorageError(f"{error}. {how_to_rejoin(self._directory.parent)}") from None
+        self._saved = _checkpoint_of(index, state, file, staged)
+        needed = {staged.file.name, *(each.file.name for each in file.changes.closed)}
+        sync_directory(self._directory)  # a crash may have come just after a new checkpoint
+        for path in self._directory.glob("frames-*"):
+            if path.name not in needed:
+                path.unlink(missing_ok=True)
+        return index, state, file, staged
+
+    def _read(self) -> tuple[int, dict[str, Any], PageFile, Frames]:
+        if not self._path.exists():
+            return 0, {}, PageFile(self._directory / "database"), Frames(self._directory)
+        data = self._path.read_bytes()
+        if crc32(data) != _CHECKSUM_OF_INTACT_FILE:
+            raise ValueError(f"{self._path} is damaged")
+        if not data.startswith(MAGIC):
+            return _read_checkpoint_of_0_5(self._directory, split([data]))
+        index, state, name, closed, staged = cbor2.loads(data[len(MAGIC) : -4])
+        file = PageFile(self._directory / name, tuple(map(self._load_frames, closed)))
+        return index, state, file, self._load_frames(staged)
+
+    def _load_frames(self, saved: Saved | None) -> Frames:
+        frames = Frames(self._directory)
+        if saved is not None:
+            frames.load(saved)
+        return frames
+
+    def save(self, index: int, state: dict[str, Any], file: PageFile, staged: Frames) -> None:
+        """Perform the first step, for a database without recent frames."""
+        if len(self._saved.closed) >= WAITING_FILES_MAX:
+            self._copy_oldest()
+        for frames in (*file.changes.closed, staged):
+            frames.save()
+        with self._saving:
+            new = _checkpoint_of(index, state, file, staged)
+            if new.file is not self._saved.file or new.frame_files() - self._saved.frame_files():
+                sync_directory(self._directory)
+            self._replace(new)
+        for pattern in ("database*", "staged-*", "shared"):  # the last two are of 0.5
+            for path in self._directory.glob(pattern):
+                if path.stem != file.path.name:
+                    path.unlink()
+
+    def _replace(self, new: _Checkpoint) -> None:
+        write_durably(self._path, new.to_bytes())
+        old, self._saved = self._saved, new
+        for file in old.frame_files() - new.frame_files():
+            file.remove()
+
+    def close(self) -> None:
+        """Stop the copying. The next start begins it again."""
+        self._is_closed.set()
+        with self._copying:
+            pass
+
+    # The background.
+
+    def copy_in_background(self) -> None:
+        """Start a thread for the other steps, if there is work and no thread."""
+        with self._saving:
+            if self._saved.closed and not self._has_thread:
+                Thread(target=self._copy_all, name="checkpoint", daemon=True).start()
+                self._has_thread = True
+
+    def _copy_all(self) -> None:
+        has_failed = False
+        while self._goes_on():
+            try:
+                self._copy_oldest()
+            except OSError as error:
+                if not has_failed:
+                    log.warning(
+                        "Changed pages cannot be copied into %s: %s. Nothing is lost, and this "
+                        "server keeps trying: free some space, or check the disk",
+                        *(self._saved.file.path, error),
+                    )
+                has_failed = True
+                self._is_closed.wait(RETRY_SECONDS)
+
+    def _goes_on(self) -> bool:
+        with self._saving:
+            self._has_thread = bool(self._saved.closed) and not self._is_closed.is_set()
+            return self._has_thread
+
+    def _copy_oldest(self) -> None:
+        """Perform the second and the third step for one file."""
+        with self._copying:
+            saved = self._saved
+            if not saved.closed:
+                return
+            file, frames, count = saved.file, saved.closed[0], saved.state["count"]
+            with self._lock:  # a view may still read pages beyond the end
+                size = max([count, *(view.count_in_file for view in file.views)])
+            try:
+                file.write_durably(self._pages_to_copy(file, frames, count), size)
+            except _Abandoned:
+                return
+            with self._saving:
+                closed = tuple(each for each in self._saved.closed if each is not frames)
+                self._replace(evolve(self._saved, closed=closed))
+                with self._lock:
+                    file.forget(frames)
+
+    def _pages_to_copy(
+        self, file: PageFile, frames: Frames, count: int
+    ) -> Iterator[tuple[int, bytes]]:
+        """Yield each page once no view needs the old one in the database file."""
+        numbers = sorted(number for number in frames if number < count)
+        for start in range(0, len(numbers), PAGES_MAX):
+            if self._is_closed.is_set() or self._saved.file is not file:
+                raise _Abandoned
+            pages = {number: frames[number] for number in numbers[start : start + PAGES_MAX]}
+            with self._lock:
+                self._end_views()
+                file.keep_for_views(pages)
+                for number in pages:
+                    if pages[number] == DAMAGED:
+                        file.read(number)  # this asks for a repair
+            yield from pages.items()
+
+
+def _read_checkpoint_of_0_5(
+    directory: Path, pages: Iterator[bytes]
+) -> tuple[int, dict[str, Any], PageFile, Frames]:
+    """That has the pages which the database file may lack, and names a file with staged pages."""
+    header, staged = read_header(pages), Frames(directory)
+    if header["staged"]:
+        with (directory / header["staged_file"]).open("rb") as old:
+            for number in header["staged"]:
+                page, stored = old.read(PAGE), old.read(4)
+                staged.add(number, page if stored == packed_checksum(number, page) else DAMAGED)
+    file = PageFile(directory / header["file"])
+    file.write_durably(zip(header["recent"], pages, strict=False), header["state"]["count"])
+    return header["index"], header["state"], file, staged
