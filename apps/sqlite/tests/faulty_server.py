@@ -12,7 +12,7 @@ from threading import Event
 
 from quorum.core import lease
 from quorum.storage.disk import _RealFile
-from quorum_sqlite import cli, machine, pages, server, session, shared
+from quorum_sqlite import cli, frames, machine, pages, server, session, shared
 from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.writer import Writer
 
@@ -38,8 +38,22 @@ def few_files() -> None:
 
 
 def frequent_checkpoints() -> None:
-    patch(pages.PageFile, "RECENT_PAGES_MAX", 40)
-    patch(shared, "FRAMES_MAX", 300)
+    patch(machine, "RECENT_FRAMES_MAX", 50)
+    patch(machine, "SMALL_PAGES_MAX", 300)
+    patch(machine, "SMALL_PARTS_MAX", 2)
+    patch(shared, "FRAMES_MAX", 200)
+
+
+def stalled_checkpoints() -> None:
+    """While the file `no-copy` is beside the directory, no frame is copied to the database file."""
+    write = pages.PageFile.write_durably
+
+    def wait_and_write(file, changed, count):
+        while is_switched_on("no-copy"):
+            time.sleep(0.01)
+        write(file, changed, count)
+
+    patch(pages.PageFile, "write_durably", wait_and_write)
 
 
 def stalled_apply() -> None:
@@ -73,18 +87,18 @@ def late_entries() -> None:
 
 def power_cuts() -> None:
     """Once the file `power-cut` is beside the directory, lose the next writes before their sync."""
-    write = pages.PageFile.write
-    patch(pages.PageFile, "RECENT_PAGES_MAX", 3)
+    write = pages.PageFile.write_durably
+    patch(machine, "RECENT_FRAMES_MAX", 3)
 
     def tear(file, changed, count):
         switch = file.path.parents[2] / "power-cut"
-        if not switch.exists():
+        if not switch.exists() or file.path.name == "incoming":
             return write(file, changed, count)
         switch.unlink()
         write(file, ((number, os.urandom(len(page))) for number, page in changed), count)
         return os._exit(9)
 
-    patch(pages.PageFile, "write", tear)
+    patch(pages.PageFile, "write_durably", tear)
 
 
 def volatile_log() -> None:
@@ -102,14 +116,14 @@ def volatile_log() -> None:
 
 def full_disk() -> None:
     """While the file `full` is beside the directory, no page can be written to any file."""
-    write_all = pages.write_all
+    write_all = frames.write_all
 
     def fail(descriptor, data, offset):
         if is_switched_on("full"):
             raise OSError(28, "No space left on device")
         write_all(descriptor, data, offset)
 
-    patch(pages, "write_all", fail)
+    patch(frames, "write_all", fail)
     patch(shared, "write_all", fail)
 
 

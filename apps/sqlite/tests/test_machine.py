@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import tracemalloc
 from itertools import count
 
@@ -12,11 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from apps.sqlite.tests.cluster import wait_until
 from quorum import Entries, StorageError, UnsupportedFormat
-from quorum_sqlite import machine as machine_module
-from quorum_sqlite import pages, redo_log
+from quorum_sqlite import redo_log
+from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.machine import PageMachine, Step
-from quorum_sqlite.pages import DAMAGED, ZEROS, PageFile, PageMap, differences, patched
+from quorum_sqlite.pages import ZEROS, differences, patched
 from quorum_sqlite.protocol import PAGE
 
 INDEXES = count(1)
@@ -42,6 +41,12 @@ def write(machine, base, id, texts, *, count=3, part=0, parts=1) -> None:
     """Put a text at the start of each of these pages."""
     changes = {number: [(0, text)] for number, text in texts.items()}
     apply(machine, Step.WRITE, base, id, count, part, parts, changes)
+
+
+def checkpoint(machine, index=None) -> None:
+    """Take a checkpoint, and wait until its pages are in the database file."""
+    machine.sync(index or next(INDEXES))
+    wait_until(lambda: not machine.file.changes.closed)
 
 
 def content(view) -> list[bytes]:
@@ -84,37 +89,18 @@ def test_a_write_in_parts_is_atomic(tmp_path, way):
     assert content(second.view()) == [b"part"] * 3
 
 
-def test_checkpoints_do_not_copy_the_staged_pages_again_and_again(tmp_path):
-    """That made the import of a large file take quadratic time. A crash may leave garbage."""
-    machine = opened(tmp_path)
-    for part in range(9):
-        write(machine, b"", b"1", {part: b"part"}, count=10, part=part, parts=10)
-        machine.sync(part + 1)
-        (file,) = tmp_path.glob("staged-*")
-        assert file.stat().st_size // PAGE == part + 1
-        assert (tmp_path / "checkpoint").stat().st_size < 2 * PAGE
-        if part == 4:
-            file.write_bytes(file.read_bytes() + b"torn")
-            machine = opened(tmp_path)
-    machine = opened(tmp_path)
-    write(machine, b"", b"1", {9: b"part"}, count=10, part=9, parts=10)
-    machine.sync(10)
-    assert content(opened(tmp_path).view()) == [b"part"] * 10
-    assert not list(tmp_path.glob("staged-*"))
-
-
 def test_a_view_keeps_its_pages(tmp_path):
     """The file is changed, cut, grown and replaced under it."""
     machine = opened(tmp_path)
     write(machine, b"", b"1", {0: b"a", 2: b"c"})
-    machine.sync(1)
+    checkpoint(machine)
     view = machine.view()
     write(machine, b"1", b"2", {0: b"x"}, count=1)
-    machine.sync(2)
+    checkpoint(machine)
     assert content(view) == [b"a", b"", b"c"]
     write(machine, b"2", b"3", {})
     machine.restore(b"".join(machine.snapshot()))
-    machine.sync(3)
+    checkpoint(machine)
     assert (content(view), content(machine.view())) == ([b"a", b"", b"c"], [b"x", b"", b""])
 
 
@@ -129,48 +115,11 @@ def test_a_view_does_not_return_what_it_has_read_ahead_of_its_own_commit(tmp_pat
     assert content(view) == [b"", b"new", b""]
 
 
-def test_a_power_cut_at_any_write_or_sync_leaves_the_old_or_the_new_state(tmp_path, monkeypatch):
-    """All that was written to a file since its last sync is garbage afterwards."""
-    machine, unsynced, copies = opened(tmp_path / "live"), {}, []
-    write(machine, b"", b"1", {0: b"a", 1: b"b"}, count=2)
-    machine.sync(1)
-    write(machine, b"1", b"2", {1: b"x", 2: b"y"})
-    write_all = pages.write_all
-
-    def cut_power():
-        copies.append(copy := shutil.copytree(machine.directory, tmp_path / str(len(copies))))
-        (copy / "redo").write_bytes(os.urandom(100))  # it is never synced
-        for path in machine.directory.iterdir():
-            for offset, size in unsynced.get(path.stat().st_ino, ()):
-                with (copy / path.name).open("r+b") as file:
-                    file.seek(offset)
-                    file.write(os.urandom(size))
-
-    def write_unsynced(descriptor, data, offset):
-        write_all(descriptor, data, offset)
-        unsynced.setdefault(os.fstat(descriptor).st_ino, []).append((offset, len(data)))
-        cut_power()
-
-    def sync(descriptor):
-        cut_power()
-        unsynced.pop(os.fstat(descriptor).st_ino, None)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(pages, "write_all", write_unsynced)
-        for module in (pages, machine_module):
-            patch.setattr(module, "sync_file", sync)
-        machine.sync(2)
-        machine.sync(3)  # this checkpoint no longer has the pages
-
-    states = {b" ".join(content(opened(copy).view())) for copy in copies}
-    assert states == {b"a b", b"a x y"}
-
-
 def test_a_damaged_page_is_neither_patched_nor_copied(tmp_path):
     """It stays damaged until a repair with its present content. Other writes delay nothing."""
     machine = opened(tmp_path)
     write(machine, b"", b"1", {1: b"100"})
-    machine.sync(1)
+    checkpoint(machine)
     machine.file.path.write_bytes(machine.file.path.read_bytes().replace(b"100", b"109"))
     apply(machine, Step.WANT, [1])
     write(machine, b"1", b"2", {1: b"2"})
@@ -186,26 +135,27 @@ def test_a_damaged_page_is_neither_patched_nor_copied(tmp_path):
 
 def test_a_damaged_checkpoint_and_a_foreign_snapshot_are_refused(tmp_path):
     """The errors say what to do."""
-    machine, checkpoint = opened(tmp_path), tmp_path / "checkpoint"
+    machine, file = opened(tmp_path), tmp_path / "checkpoint"
     machine.sync(1)
-    checkpoint.write_bytes(checkpoint.read_bytes().replace(b"index\x01", b"index\x02"))
+    file.write_bytes(file.read_bytes().replace(b"turns\x00", b"turns\x02"))
     with pytest.raises(StorageError, match=r"move everything out of .* start this server"):
         opened(tmp_path)
     with pytest.raises(UnsupportedFormat, match="quorum-sqlite import"):
         machine.restore(b"SQLite format 3".ljust(PAGE))
 
 
-def test_memory_does_not_grow_with_a_transaction(tmp_path, monkeypatch):
+def test_memory_does_not_grow_with_a_transaction(tmp_path):
     """Staged pages, changed pages and those that a reader keeps go to files."""
-    monkeypatch.setattr(PageFile, "RECENT_PAGES_MAX", 64)
-    machine, size = opened(tmp_path), 2000
+    machine, size = opened(tmp_path), 4000
     write(machine, b"", b"1", {}, count=size)
+    checkpoint(machine)
     view = machine.view()
     tracemalloc.start()
     try:
         for part in range(size // 100):
             texts = dict.fromkeys(range(100 * part, 100 * part + 100), b"new")
             write(machine, b"1", b"2", texts, count=size, part=part, parts=size // 100)
+        checkpoint(machine)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -218,7 +168,7 @@ def test_a_restart_restores_what_was_applied_after_the_checkpoint(tmp_path, tail
     """The log can be continued after a torn write."""
     machine = opened(tmp_path)
     write(machine, b"", b"1", {0: b"a"})
-    machine.sync(next(INDEXES))
+    checkpoint(machine)
     write(machine, b"1", b"2", {1: b"b"})
     with (tmp_path / "redo").open("ab") as file:
         file.write(tail)
@@ -231,7 +181,7 @@ def test_a_redo_log_from_before_the_checkpoint_is_ignored(tmp_path):
     machine = opened(tmp_path)
     write(machine, b"", b"1", {0: b"a"})
     old = (tmp_path / "redo").read_bytes()
-    machine.sync(index := next(INDEXES))
+    checkpoint(machine, index := next(INDEXES))
     (tmp_path / "redo").write_bytes(old)
     assert PageMachine().open(tmp_path) == index
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import fcntl
+import os
 import shutil
 import sqlite3
+import struct
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 
 import pytest
@@ -25,7 +28,7 @@ pytestmark = [
 ]
 
 CHECKPOINT = "DELETE FROM filler; INSERT INTO filler VALUES (randomblob(200000)); ANALYZE"
-"""With `frequent_checkpoints`, a checkpoint has ended when the last of these commits returns."""
+"""With `frequent_checkpoints`, a checkpoint has begun when the last of these commits returns."""
 
 UPDATE = "UPDATE t SET version = version + 1"
 
@@ -51,6 +54,12 @@ def versions(db) -> set[int]:
 
 def shared_file(cluster, name="ann"):
     return cluster.directory(name) / "state" / SHARED_NAME
+
+
+def wait_for_checkpoints(cluster, name="ann") -> None:
+    """Wait until all closed files of frames are copied. One more may be open."""
+    state = cluster.directory(name) / "state"
+    wait_until(lambda: b"frames-" not in (state / "checkpoint").read_bytes())
 
 
 def is_pinned(file) -> bool:
@@ -110,8 +119,9 @@ def test_a_reader_needs_no_request_and_ignores_later_commits(single, query):
 CHANGES = {
     "before a checkpoint": f"{UPDATE}; {CHECKPOINT}",
     "between checkpoints": f"{CHECKPOINT}; {UPDATE}; {CHECKPOINT}",
-    "a full shared file": f"{UPDATE};" * 30,
-    "a huge commit": "UPDATE t SET version = zeroblob(500000)",
+    "many commits": f"{UPDATE};" * 30,
+    "a full shared file": "UPDATE t SET version = zeroblob(100000); ANALYZE",
+    "a huge commit": "UPDATE t SET version = zeroblob(500000); ANALYZE",
     "a shrinking file": f"DELETE FROM t; DELETE FROM filler; VACUUM; {CHECKPOINT}",
 }
 
@@ -122,6 +132,7 @@ def test_a_reader_continues_through_the_server_on_the_same_state(single, change)
     single.connect("ann").execute("UPDATE t SET version = 5 WHERE rowid = 5")
     with local_reader(single) as reader:
         single.connect("ann").executescript(CHANGES[change])
+        wait_for_checkpoints(single)
         assert not is_pinned(shared_file(single)), "the file was not replaced"
         assert versions(reader) == {0, 5}
         with pytest.raises(sqlite3.OperationalError, match="locked"):
@@ -139,6 +150,7 @@ def test_readers_keep_their_states_while_the_database_shrinks_and_grows(single, 
             readers.append((local_reader(single), db.serialize()))
             db.executescript(f"BEGIN IMMEDIATE; COMMIT; {UPDATE} WHERE 0; {change}")
     db.executescript(then)
+    wait_for_checkpoints(single)
     for reader, content in readers:
         with reader:
             assert reader.serialize() == content
@@ -177,25 +189,88 @@ def test_long_readers_pin_a_limited_number_of_files(single):
 
 
 def test_a_full_disk_stops_neither_readers_nor_small_commits(single):
-    """The server shares its pages again when there is room."""
+    """Their frames wait in memory, and are written when there is room."""
     db, full = single.connect("ann"), single.path("ann").with_name("full")
     with local_reader(single) as reader:
         full.touch()
         db.execute(UPDATE)
         assert (versions(reader), versions(db)) == ({0}, {1})
-        assert not shared_file(single).exists()
         full.unlink()
-    local_reader(single).close()
+    db.execute(UPDATE)
+    with local_reader(single) as reader, freeze(single, "ann"):
+        assert versions(reader) == {2}
 
 
-def test_a_damaged_frame_is_not_read(single):
-    """The server still has the page in its memory."""
-    single.connect("ann").execute("UPDATE t SET version = '100 pears' WHERE rowid = 5")
-    with local_reader(single) as reader:
-        with shared_file(single).open("r+b", buffering=0) as file:
-            file.seek(file.read().index(b"100 pears"))
-            file.write(b"9")
-        assert versions(reader) == {0, "100 pears"}
+def test_a_damaged_frame_is_not_read(tmp_path):
+    """Another server supplies the page, and the transaction goes on."""
+    with Cluster(tmp_path) as cluster:
+        fill(cluster.connect("ann")).execute("UPDATE t SET version = '100 pears' WHERE rowid = 5")
+        with local_reader(cluster) as reader:
+            (path,) = shared_file(cluster).parent.glob("frames-*")
+            with path.open("r+b", buffering=0) as file:
+                file.seek(file.read().index(b"100 pears"))
+                file.write(b"9")
+            assert versions(reader) == {0, "100 pears"}
+        cluster.assert_equal()
+
+
+def flip(file, offset: int, bits: int) -> None:
+    os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ bits]), offset)
+
+
+def test_a_flipped_bit_in_the_index_undoes_no_commit(tmp_path):
+    """It could lead to an older frame of the page, on which the next write would then build."""
+    with Cluster(tmp_path, ("ann",)) as cluster:
+        db = cluster.connect("ann")
+        db.execute("CREATE TABLE t AS SELECT 0 AS version, 0 AS visits")
+        db.executescript(f"{UPDATE};" * 4)
+        local_reader(cluster).close()
+        with shared_file(cluster).open("r+b", buffering=0) as file:
+            data = file.read()
+            words = [data[offset : offset + 4] for offset in range(0, len(data), 4)]
+            unused = {bytes(4), (0xA5A5).to_bytes(4, sys.byteorder)}
+            used = [place for place, word in enumerate(words) if word not in unused]
+            for offset in (4 * place + byte for place in used for byte in range(4)):
+                for bit in (1, 2, 4, 128):
+                    flip(file, offset, bit)
+                    with closing(sqlite3.connect(cluster.path("ann"), timeout=PATIENCE)) as other:
+                        assert versions(other) == {4}, (offset, bit)
+                    if offset >= 16:  # the server rewrites the ends of the leases meanwhile
+                        flip(file, offset, bit)
+
+
+def test_a_later_frame_does_not_hide_a_damaged_bucket(tmp_path):
+    """The server links that frame to the bucket, which an older transaction then follows."""
+    with Cluster(tmp_path, ("ann",)) as cluster:
+        db = fill(cluster.connect("ann"))
+        db.executescript(f"{UPDATE};" * 2)
+        with local_reader(cluster) as reader, shared_file(cluster).open("r+b", buffering=0) as file:
+            before = file.read()
+            db.execute(UPDATE)
+            after = os.pread(file.fileno(), 4 * 4096, 0)
+            reader.rollback()
+            begin_locally(reader, shared_file(cluster))
+            for offset in range(24, len(after), 4):  # each bucket gets its older frame back
+                if before[offset : offset + 4] != after[offset : offset + 4]:
+                    frame = offset + (2 if sys.byteorder == "little" else 0)
+                    os.pwrite(file.fileno(), before[frame : frame + 2], frame)
+            cluster.connect("ann").execute(UPDATE)
+            assert versions(reader) == {3}
+        assert versions(cluster.connect("ann")) == {4}
+
+
+@pytest.mark.parametrize("query", ["", "stale=1"])
+def test_a_flipped_bit_extends_no_lease(tmp_path, query):
+    """Otherwise the readers of a dead server would go on with its last state."""
+    with Cluster(tmp_path, ("ann",)) as cluster:
+        fill(cluster.connect("ann"))
+        local_reader(cluster, query=query).close()
+        cluster.kill("ann")
+        with shared_file(cluster).open("r+b") as file:
+            flip(file, (8 if query else 0) + (7 if sys.byteorder == "little" else 0), 1)
+        time.sleep(1)  # the real lease ends
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            versions(cluster.connect("ann", query, timeout=0))
 
 
 def test_a_forked_child_leaves_the_pin_of_its_parent_alone(single):
@@ -278,14 +353,29 @@ def test_a_restarted_server_stops_the_readers_of_the_killed_one(single):
     assert versions(reader) == {1}
 
 
+ENDLESS_LEASE = struct.pack("=Q", 1 << 63 | (0xA5A5 ^ 0x8000))
+"""This is `guarded(1 << 47)` of `shared.h`."""
+
+
+def with_right_check(index: bytes) -> bytes:
+    """Correct the first word of the header of a shared file, as `check_of` in `shared.h` does."""
+    check = 2166136261
+    for (word,) in struct.iter_unpack("=I", index[28:520]):
+        check = (check ^ word) * 16777619 % 2**32
+    return index[:24] + struct.pack("=I", check) + index[28:]
+
+
 @pytest.mark.parametrize("size", [0, None], ids=["empty", "whole"])
 def test_a_shared_file_that_a_power_cut_has_left_is_not_used(single, size):
     """Its lease never ends, but is not of this boot's clock."""
     local_reader(single).close()
     with kill(single, "ann"):
+        assert (
+            with_right_check(shared_file(single).read_bytes()) == shared_file(single).read_bytes()
+        )
         content = shared_file(single).read_bytes().replace(BOOT_ID.read_bytes()[:8], b"previous")
         shared_file(single).unlink()
-        shared_file(single).write_bytes((b"\xff" * 8 + content[8:])[:size])
+        shared_file(single).write_bytes(with_right_check(ENDLESS_LEASE + content[8:])[:size])
         with pytest.raises(sqlite3.OperationalError, match="locked"):
             versions(single.connect("ann", timeout=0))
     assert versions(single.connect("ann")) == {0}
@@ -300,6 +390,7 @@ def test_a_missing_seal_is_detected(tmp_path, rule):
         with kill(cluster, "ann") if rule == "start_without_seal" else nullcontext():
             pass
         db.executescript(f"{UPDATE}; {CHECKPOINT}")
+        wait_for_checkpoints(cluster)
         assert versions(reader) == {0, 1}
 
 

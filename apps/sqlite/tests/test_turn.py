@@ -7,8 +7,9 @@ import pytest
 
 from apps.sqlite.tests.test_machine import apply_entry, opened
 from quorum_sqlite import writer as writer_module
+from quorum_sqlite.frames import PageMap
 from quorum_sqlite.machine import PageMachine, Step
-from quorum_sqlite.pages import ZEROS, PageMap
+from quorum_sqlite.pages import ZEROS
 from quorum_sqlite.protocol import TurnLost
 from quorum_sqlite.writer import KEEP_TURN_AFTER, PART_PAGES_MAX, PROBES_MAX, Commit, Turn, Writer
 

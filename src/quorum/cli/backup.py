@@ -8,6 +8,7 @@ the file, and puts it into the empty data directory of ONE server, which becomes
 a new cluster. Start that server, and add the others with empty directories.
 
 `save` never replaces the backup of another cluster. It saves beside that file then, and fails.
+After two seconds, both commands show their progress on standard error.
 
 The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
 """
@@ -25,6 +26,7 @@ from quorum.cli.options import add_client, journal_directory, open_client
 from quorum.core.messages import Members
 from quorum.errors import QuorumError
 from quorum.storage.journal_storage import JournalStorage
+from quorumkit.progress import show_progress
 
 
 async def _save(options: Namespace) -> str:
@@ -62,8 +64,10 @@ def add_arguments(parser: ArgumentParser) -> None:
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        sys.stdout.write(f"Done. {trio.run(options.action, options)}\n")
+        with show_progress():
+            result = trio.run(options.action, options)
     except (QuorumError, OSError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
+    sys.stdout.write(f"Done. {result}\n")
     return 0

@@ -7,6 +7,8 @@ tears writes and fails on demand. All calls block, and any of them may raise OSE
 from __future__ import annotations
 
 import os
+import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -18,6 +20,10 @@ class File(Protocol):
 
     def write_at(self, data: bytes, offset: int) -> None:
         """Write all of the data at this offset."""
+        ...
+
+    def allocate(self, size: int, offset: int) -> None:
+        """Extend the file by zeros that take space, if possible without writing them."""
         ...
 
     def sync(self) -> None:
@@ -120,6 +126,12 @@ class _RealFile:
         while written < len(data):  # a signal, or more than the system writes at once
             with memoryview(data) as view:
                 written += system.write_at(self._descriptor, view[written:], offset + written)
+
+    def allocate(self, size: int, offset: int) -> None:
+        if sys.platform == "linux":
+            with suppress(OSError):  # not every file system can; a full one fails again below
+                return os.posix_fallocate(self._descriptor, offset, size)
+        return self.write_at(bytes(size), offset)
 
     def sync(self) -> None:
         system.sync_file(self._descriptor)

@@ -98,10 +98,13 @@ class SegmentWriter:
         if not self._fill_bytes:
             self._zeros_end = stop
         elif stop + reserve > self._zeros_end:
-            after = reserve if stop - self.offset > reserve else self._fill_bytes
-            end = max(self._zeros_end, stop) + after
+            is_large = stop - self.offset > reserve
+            end = max(self._zeros_end, stop) + (reserve if is_large else self._fill_bytes)
             try:
-                self._file.write_at(bytes(end - self._zeros_end), self._zeros_end)
+                if is_large:  # its sync changes the size anyway, so written zeros save no time
+                    self._file.allocate(end - self._zeros_end, self._zeros_end)
+                else:
+                    self._file.write_at(bytes(end - self._zeros_end), self._zeros_end)
                 self._zeros_end = end
             except OSError as error:
                 if not (error.errno in NO_SPACE and may_use_reserve and stop <= self._zeros_end):

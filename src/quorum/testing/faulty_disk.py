@@ -80,6 +80,9 @@ class _FaultyFile:
         self.inode.write(offset, data)
         self.disk.reached("write")
 
+    def allocate(self, size: int, offset: int) -> None:
+        self.write_at(bytes(size), offset)
+
     def sync(self) -> None:
         try:
             self.disk.reached("sync")

@@ -17,6 +17,7 @@ from quorum.storage.backup_target import choose_target, is_of_registry, raise_if
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
 from quorumkit.durable_files import unfinished_path
+from quorumkit.progress import note_progress
 
 T = TypeVar("T")
 
@@ -37,6 +38,7 @@ async def write_backup(
     draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
     try:
         for offset in range(0, snapshot.size, CHUNK_BYTES):
+            note_progress("saving the backup", offset, snapshot.size)
             await run(partial(draft.write, await snapshot.read(offset, CHUNK_BYTES)))
         await run(partial(draft.save, target.name))
     finally:
@@ -56,9 +58,15 @@ def open_backup(
                 f"registry, and restore it with `Registry.restore` or `catalog snapshot restore`"
             )
         check_snapshot_format(str(path), source)
+        note_progress("checking the backup")
         try:
             backup = check_snapshot(source)
         except ValueError as error:
             raise StorageError(f"{path} is not an intact backup: {error}") from None
-        data = SnapshotFile(source, backup.start, backup.size)
-        yield backup.mark, (data.read(at, CHUNK_BYTES) for at in range(0, data.size, CHUNK_BYTES))
+        yield backup.mark, _chunks_of(SnapshotFile(source, backup.start, backup.size))
+
+
+def _chunks_of(data: SnapshotFile) -> Iterator[bytes]:
+    for offset in range(0, data.size, CHUNK_BYTES):
+        note_progress("restoring the backup", offset, data.size)
+        yield data.read(offset, CHUNK_BYTES)

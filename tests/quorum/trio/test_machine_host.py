@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from io import BytesIO
 from typing import Any, ClassVar
 
 import pytest
@@ -23,6 +24,7 @@ from quorum import (
 )
 from quorum.config import tuned
 from quorum.trio import applier
+from quorum.trio.backup_file import open_backup
 from tests.quorum.conftest import Journal
 from tests.quorum.disk_cluster import SMALL_LOG, FileJournal, start_cluster, until
 
@@ -206,6 +208,28 @@ async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nur
     await cluster.start(lagging.id)
     assert [COMMANDS] * 3 == [each.commands for each in await cluster.settle()]
     assert 1 == sum(each.exports for each in cluster.machines.values())
+
+
+async def test_a_machine_on_disk_can_stream_its_export(nursery, tmp_path):
+    """A backup and a new server read the file object, which is then closed."""
+    exports: list[BytesIO] = []
+
+    class Streaming(FileJournal):
+        def export(self):
+            exports.append(BytesIO(self.snapshot()))
+            return exports[-1]
+
+    cluster = await start_cluster(nursery, tmp_path, Streaming, names=("ann",))
+    leader = await cluster.leader()
+    await leader.propose_many(COMMANDS)
+    await leader.take_snapshot()
+    await leader.backup(tmp_path / "backup")
+    with open_backup(tmp_path / "backup") as (_, chunks):
+        assert cluster.machines["ann"].snapshot() == b"".join(chunks)
+    await cluster.start("bob")
+    await leader.add_member("bob")
+    await until(lambda: COMMANDS == cluster.machines["bob"].commands)
+    await until(lambda: all(each.closed for each in exports))
 
 
 async def test_a_machine_on_disk_gets_a_snapshot_only_after_the_log_has_adopted_it(

@@ -216,8 +216,8 @@ class Checkpoints:
             with self._lock:
                 self._end_views()
                 file.keep_for_views(pages)
-                for number in pages:
-                    if pages[number] == DAMAGED:
+                for number, page in pages.items():
+                    if page == DAMAGED:
                         file.read(number)  # this asks for a repair
             yield from pages.items()
 

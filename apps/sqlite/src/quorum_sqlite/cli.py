@@ -34,6 +34,7 @@ from quorum_sqlite.names import declare
 from quorum_sqlite.ordinary_files import export_file, import_file
 from quorum_sqlite.server import LeaseClock, open_database
 from quorumkit.addresses import parse_address
+from quorumkit.progress import show_progress
 
 STARTUP: Final = Path(__file__).with_name("startup")
 """Has the files that load the extension into Python and into SQLite's shell."""
@@ -51,9 +52,12 @@ def main(arguments: list[str] | None = None) -> int:
             case "run":
                 _run(options.program, options.database)
             case "import":
-                import_file(options.file, options.database, replace=options.replace)
+                with show_progress():
+                    import_file(options.file, options.database, replace=options.replace)
             case "export":
-                if not export_file(options.database, options.file):
+                with show_progress():
+                    is_current = export_file(options.database, options.file)
+                if not is_current:
                     sys.stderr.write(
                         f"warning: no majority has answered, so {options.file} is this server's "
                         "own copy, which may be behind\n"

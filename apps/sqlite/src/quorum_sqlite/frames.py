@@ -244,7 +244,7 @@ class Frames:
         return (self.file.name, list(self._saved_pieces)) if self._saved_pieces else None
 
     def save(self) -> None:
-        """Make all frames durable. Only their new entries are written, so this takes linear time."""
+        """Make all frames durable. Only new entries are written, so this takes linear time."""
         piece = bytes(self._index[sum(size for _, size, _ in self._saved_pieces) :])
         if not piece:
             return

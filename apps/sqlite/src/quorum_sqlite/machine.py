@@ -37,7 +37,7 @@ RECENT_FRAMES_MAX = 4096
 
 SMALL_PAGES_MAX = 1024
 SMALL_PARTS_MAX = 8
-"""A commit of this size joins the recent frames and the redo log, which is quicker than a checkpoint."""
+"""Up to this size, a commit joins the recent frames and the redo log, and needs no checkpoint."""
 
 PROGRESS_PARTS: Final = 200
 """The progress of a huge write is logged after each so many parts."""

@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from quorum_sqlite.protocol import PAGE
+from quorumkit.progress import note_progress
 
 TIMEOUT: Final = 30.0
 """Seconds to wait for a majority, and for other writers."""
@@ -18,16 +19,21 @@ TIMEOUT: Final = 30.0
 EXPORT_TIMEOUT: Final = 5.0
 """Seconds to wait for a majority, before the local copy is exported."""
 
+STEP_PAGES: Final = 1024
+"""So many pages are copied between two notes of the progress."""
+
 
 def import_file(file: Path, database: Path, *, replace: bool) -> None:
     """Make the content of a file that of the cluster, in one transaction."""
     with closing(_open_file(file)) as source, _open_cluster(database, TIMEOUT) as cluster:
+        note_progress(f"checking {file}")
         _check_structure(source, file)
         if not replace and cluster.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             raise ValueError("the cluster's database is not empty: add --replace to overwrite it")
         if source.execute("PRAGMA page_size").fetchone() == (PAGE,):
             return _copy(source, cluster)
         with TemporaryDirectory(dir=database if database.is_dir() else database.parent) as folder:
+            note_progress(f"converting {file} to pages of {PAGE} bytes")
             source.execute(f"PRAGMA page_size = {PAGE}")
             source.execute("VACUUM INTO ?", (f"{folder}/converted",))
             with closing(sqlite3.connect(f"{folder}/converted")) as converted:
@@ -108,8 +114,14 @@ def _open_cluster(database: Path, timeout: float, query: str = "") -> Iterator[s
 
 
 def _copy(source: sqlite3.Connection, target: sqlite3.Connection) -> None:
-    def refuse_to_wait(status: int, _remaining: int, _total: int) -> None:
+    def after_step(status: int, remaining: int, total: int) -> None:
         if status == sqlite3.SQLITE_BUSY:  # Python would repeat the step for ever
             raise sqlite3.OperationalError("database is locked")
+        if remaining > STEP_PAGES:
+            note_progress("copying", (total - remaining) * PAGE, total * PAGE)
+        else:  # the last step waits until the target has stored all pages
+            note_progress(f"committing {total * PAGE / 1e6:.0f} MB")
 
-    source.backup(target, progress=refuse_to_wait)
+    if not source.in_transaction:  # otherwise each write to the source would restart the copy
+        source.executescript("BEGIN; PRAGMA schema_version")
+    source.backup(target, pages=STEP_PAGES, progress=after_step)

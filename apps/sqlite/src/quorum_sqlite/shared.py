@@ -3,7 +3,7 @@
 The *shared file* is an index of the recent frames (see `frames.py`), which connections map into
 memory. A state is known by its last frame. A page without a frame is read from the database file.
 The index also has the end of the server's read lease, until which a transaction may begin on the
-newest state without asking. The file is never synced or recovered, and the server never relies on it.
+newest state without asking. The file is never synced or recovered, and the server never reads it.
 
 The server *seals* the file when it closes the recent frames, for a large commit or a checkpoint.
 The first request after that checkpoint creates a new one. A transaction that meets a seal or any

@@ -5,6 +5,7 @@ A snapshot has a header with the state, the pages of a staged write, and all pag
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Iterable, Iterator
 from io import BufferedReader, RawIOBase
@@ -27,6 +28,11 @@ MAGIC: Final = b"quorum.sqlite.pages/1\n"
 
 VERIFY_SECONDS: Final = 3600.0
 """After this time a digest reads all pages again, to find damage in those that nobody reads."""
+
+PROGRESS_PAGES: Final = 50_000
+"""The progress of a restore is logged after each so many pages."""
+
+log = logging.getLogger("quorum.sqlite")
 
 
 def open_snapshot(state: dict[str, Any], staged: Frames, view: View, lock: Condition) -> BinaryIO:
@@ -89,13 +95,21 @@ class _Snapshot(RawIOBase):
 
 
 def read_snapshot(chunks: Iterable[bytes], path: Path) -> tuple[dict[str, Any], Frames]:
-    """Write the database of a snapshot to a file, durably. Return the state and the staged pages."""
+    """Write the database of a snapshot to a file, durably. Return its state and staged pages."""
     pages, file, staged = split(chunks), PageFile(path), Frames(path.parent)
     header = read_header(pages)
     for number in header["staged"]:
         staged.add(number, next(pages))
-    file.write_durably(enumerate(pages), header["state"]["count"])
+    count = header["state"]["count"]
+    file.write_durably(_numbered(pages, count), count)
     return header["state"], staged
+
+
+def _numbered(pages: Iterator[bytes], count: int) -> Iterator[tuple[int, bytes]]:
+    for number, page in enumerate(pages):
+        if (number + 1) % PROGRESS_PAGES == 0:
+            log.info("%d %% of a snapshot are restored", 100 * number // count)
+        yield number, page
 
 
 def read_header(pages: Iterator[bytes]) -> dict[str, Any]:

@@ -1,0 +1,48 @@
+"""Lets a command say how far a long operation has got. Only `show_progress` shows that."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from threading import Event, Thread
+from time import monotonic
+
+from attrs import define
+
+INTERVAL_SECONDS = 2.0
+"""The time before the first line and between two lines, so that a short operation prints none."""
+
+
+@define
+class _Progress:
+    text: str = "starting"
+
+
+_SHOWN: ContextVar[_Progress | None] = ContextVar("progress", default=None)
+
+
+def note_progress(step: str, done: int = 0, total: int = 0) -> None:
+    """Name the present step. If its size is known, add the finished and the total bytes."""
+    if (progress := _SHOWN.get()) is not None:
+        progress.text = f"{step}: {done / 1e6:.0f} of {total / 1e6:.0f} MB" if total else step
+
+
+@contextmanager
+def show_progress() -> Iterator[None]:
+    """Write the last note of this context to standard error, at intervals."""
+    progress, ended, began = _Progress(), Event(), monotonic()
+
+    def show() -> None:
+        while not ended.wait(INTERVAL_SECONDS):
+            sys.stderr.write(f"[{monotonic() - began:.0f} s] {progress.text}\n")
+
+    token, thread = _SHOWN.set(progress), Thread(target=show, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+        _SHOWN.reset(token)

@@ -1,0 +1,36 @@
+"""A long command says how far it has got."""
+
+from __future__ import annotations
+
+import sys
+from queue import SimpleQueue
+from types import SimpleNamespace
+
+import trio
+
+from quorumkit import progress
+from quorumkit.progress import note_progress, show_progress
+
+
+def test_the_last_note_is_shown_while_the_work_goes_on(monkeypatch):
+    """That also works for notes from trio, and while a step makes no notes."""
+    lines = SimpleQueue[str]()
+    monkeypatch.setattr(sys, "stderr", SimpleNamespace(write=lines.put))
+    monkeypatch.setattr(progress, "INTERVAL_SECONDS", 0.001)
+
+    async def work():
+        note_progress("copying", 3_000_000, 8_000_000)
+
+    with show_progress():
+        trio.run(work)
+        while not lines.get(timeout=60).endswith(" s] copying: 3 of 8 MB\n"):
+            pass
+
+
+def test_a_short_operation_and_a_library_show_nothing(monkeypatch, capsys):
+    """So cron sends no mail for them."""
+    monkeypatch.setattr(progress, "INTERVAL_SECONDS", 600)
+    note_progress("copying")
+    with show_progress():
+        note_progress("copying")
+    assert capsys.readouterr().err == ""
