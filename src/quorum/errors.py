@@ -24,7 +24,7 @@ QuorumError
 ├── ProtocolError            data is invalid, or cannot be encoded; no state has changed
 │   └── WrongCluster         a peer of another cluster, or of another protocol version
 └── StorageError             the node stops; what was acknowledged is on the other disks
-    ├── DiskFull             the log has no room, even after a snapshot; free some space
+    ├── DiskFull             a storage has no room; its server makes some, or waits
     ├── SnapshotFailed       one snapshot was not saved; the server continues
     ├── CorruptJournal       damage that no crash explains; nothing was changed
     ├── UnsupportedFormat    a file of another release of quorumkit; not damaged, and not touched
@@ -91,7 +91,7 @@ class DiskStalled(NotLeader):
 
 
 class Overloaded(Unavailable):
-    """Too many requests are uncommitted or queued. Nothing was written; back off and retry."""
+    """Too many requests wait, or the disk is full. Nothing was written; back off and retry."""
 
 
 class ChangeRefused(ProposalError):
@@ -237,7 +237,7 @@ class StorageError(QuorumError):
 class DiskFull(StorageError):
     """The disk has no room for a write to the log. Nothing was written, and the storage is usable.
 
-    The server then compacts its log and repeats the write. It stops only if that does not help.
+    The server then compacts its log, or waits for room, and repeats the write.
     """
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import shutil
 import sys
 import time
 from collections import defaultdict, deque
@@ -27,6 +28,26 @@ def is_switched_on(name: str) -> bool:
 
 def short_waits() -> None:
     patch(session, "COMMIT_SECONDS_MAX", 2)
+
+
+def short_work() -> None:
+    patch(server, "WORK_SECONDS_MAX", 1)
+
+
+def patient_work() -> None:
+    patch(server, "WORK_SECONDS_MAX", 120)
+
+
+def late_confirmations() -> None:
+    """Take the turn back at once, as if each connection were paused after it has got it."""
+    begin = session.Session._begin
+
+    def begin_and_take_back(self, kind):
+        time.sleep(session.GUESS_SECONDS)
+        begin(self, kind)
+        self._end_turn()
+
+    patch(session.Session, "_begin", begin_and_take_back)
 
 
 def patient_stop() -> None:
@@ -111,6 +132,16 @@ def full_disk() -> None:
 
     patch(pages, "write_all", fail)
     patch(shared, "write_all", fail)
+
+
+def little_room() -> None:
+    """While the file `tight` is beside the directory, the disk seems to have 25 MB free."""
+    usage = shutil.disk_usage
+
+    def tight_usage(path):
+        return usage(path)._replace(free=25_000_000) if is_switched_on("tight") else usage(path)
+
+    patch(shutil, "disk_usage", tight_usage)
 
 
 # Broken rules, which the tests must detect.

@@ -13,7 +13,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from apps.sqlite.tests.cluster import NAMES, OTHER_SQLITE, reason, rows_of, run_python
+from apps.sqlite.tests.cluster import NAMES, OTHER_SQLITE, Cluster, reason, rows_of, run_python
 from quorum_sqlite import cli
 
 pytestmark = pytest.mark.long
@@ -102,6 +102,48 @@ def test_a_reader_keeps_its_state_and_cannot_write_on_it(cluster, db):
     with pytest.raises(sqlite3.OperationalError, match="locked"):
         reader.execute("INSERT INTO t VALUES (1)")
     assert "has written since" in reason(reader)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO copy SELECT a FROM t",
+        "INSERT INTO copy SELECT name FROM sqlite_master",
+        "CREATE TABLE IF NOT EXISTS t (a)",
+    ],
+)
+def test_a_statement_that_only_seems_to_write_blocks_no_writer(cluster, db, statement):
+    """All its pages are cached, and its transaction stays open on its own state."""
+    report = cluster.connect("bob")
+    report.executescript(f"CREATE TEMP TABLE copy (a); SELECT * FROM t; BEGIN; {statement}")
+    db.execute("INSERT INTO t VALUES (1)")
+    assert values(report) == []
+    with pytest.raises(sqlite3.OperationalError, match="locked"):
+        report.execute("INSERT INTO t VALUES (2)")
+
+
+def test_a_read_only_connection_does_not_wait_for_a_writer(cluster, db):
+    """It never asks for the turn, not even to fill a temporary table."""
+    db.executescript("INSERT INTO t VALUES (1); BEGIN; INSERT INTO t VALUES (2)")
+    report = cluster.connect("bob", "mode=ro")
+    report.execute("CREATE TEMP TABLE copy AS SELECT * FROM t")
+    assert report.execute("SELECT * FROM copy").fetchall() == [(1,)]
+    db.commit()
+
+
+def test_a_writer_that_was_taken_for_a_reader_gets_the_turn_again(tmp_path):
+    """Its process was paused. Another writer may come first, but no statement fails."""
+
+    def add(db):
+        for _ in range(3):
+            db.execute("UPDATE t SET a = a + 1")
+
+    with Cluster(tmp_path, ("ann",), faults="late_confirmations") as cluster:
+        connections = [cluster.connect("ann", check_same_thread=False) for _ in range(3)]
+        connections[0].execute("CREATE TABLE t AS SELECT 0 AS a")
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(add, connections))
+        assert values(connections[0]) == [9]
 
 
 def test_an_open_cursor_survives_the_commits_of_its_connection(db):

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from importlib.util import find_spec
 from itertools import count
 from threading import Event
@@ -271,6 +271,25 @@ def test_a_stalled_server_and_a_dead_one_lose_their_turn(tmp_path):
         assert db.execute("SELECT * FROM t").fetchall() == [("bob",), ("cem",)]
 
 
+@pytest.mark.parametrize("patience", ["patient_work", "short_work"])
+def test_a_server_keeps_its_turn_through_its_own_work_unless_that_never_ends(tmp_path, patience):
+    """Its machine's thread is busy, as in a checkpoint, while another server waits."""
+    with Cluster(tmp_path, faults=f"stalled_apply {patience}") as cluster:
+        db, other = cluster.connect("ann"), cluster.connect("bob", timeout=3)
+        db.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES ('ann')")
+        (stalled := cluster.path("ann").with_name("stalled")).touch()
+        if patience == "short_work":
+            cluster.connect("bob").execute("INSERT INTO t VALUES ('bob')")
+        else:
+            with pytest.raises(sqlite3.OperationalError, match="locked"):
+                other.execute("INSERT INTO t VALUES ('bob')")
+        stalled.unlink()
+        with suppress(sqlite3.OperationalError):
+            db.commit()
+        survivor = "bob" if patience == "short_work" else "ann"
+        assert db.execute("SELECT * FROM t").fetchall() == [(survivor,)]
+
+
 def test_a_damaged_page_is_repaired_from_another_server(tmp_path):
     """A changed digit is not read, and does not spread when its server writes to that page."""
     with Cluster(tmp_path, faults="power_cuts") as cluster:  # it makes frequent checkpoints
@@ -294,7 +313,7 @@ def test_a_damaged_page_is_repaired_from_another_server(tmp_path):
 
 
 def test_a_full_disk_loses_nothing(tmp_path):
-    """A transaction without room fails. A server without room stops, and catches up later."""
+    """The free space does not show it, as with a quota. So a server stops, and catches up later."""
     large = "INSERT INTO t VALUES (zeroblob(2000000))"
     with Cluster(tmp_path, faults="full_disk") as cluster:
         db = cluster.connect("ann")

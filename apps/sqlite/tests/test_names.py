@@ -106,6 +106,15 @@ def test_run_serves_a_child_process_of_another_environment(cluster, tmp_path):
     assert rows_of(cluster.connect("bob")) == {"t": ["(1,)"]}
 
 
+@pytest.mark.parametrize("module", ["sqlite3", "sqlite3.dbapi2"])
+def test_run_works_behind_a_tracer_with_its_own_sitecustomize(cluster, tmp_path, module):
+    """As OpenTelemetry's does, it comes first in the path, and does not run the next one."""
+    (tmp_path / "sitecustomize.py").write_text("print('tracer')")
+    child = sys.executable, "-c", f"import {module}{CREATE}", cluster.path("ann")
+    assert run("sh", "-c", f'PYTHONPATH="{tmp_path}:$PYTHONPATH" "$@"', "-", *child) == "tracer\n"
+    assert rows_of(cluster.connect("bob")) == {"t": ["(1,)"]}
+
+
 def test_run_serves_the_command_sqlite_utils(cluster):
     """It prefers pysqlite3, which has an SQLite of its own."""
     run(

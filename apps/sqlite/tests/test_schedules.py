@@ -17,17 +17,17 @@ from quorum.blocking import connect
 from quorum.cli.app import main as quorum_command
 from quorum.machine.session_requests import open_request
 from quorum_sqlite.machine import Step
-from quorum_sqlite.schedules import _is_call
+from quorum_sqlite.schedules import is_call
 
 
 def test_sessions_and_activations_are_calls():
     """A client's commands, alone or in a batch, have the prefix of a session too."""
     schedules = Replicated(Schedules())
 
-    assert _is_call(open_request(1000))
-    assert _is_call(schedules.encode_numbering())
-    assert _is_call(schedules.encode_schema())
-    assert _is_call(schedules.encode_schema(numbering=True))
+    assert is_call(open_request(1000))
+    assert is_call(schedules.encode_numbering())
+    assert is_call(schedules.encode_schema())
+    assert is_call(schedules.encode_schema(numbering=True))
 
 
 @pytest.mark.parametrize("sender", ["ann", "zürich-1.database.example:7000"])
@@ -36,7 +36,7 @@ def test_a_write_is_recognized_without_decoding_its_pages(sender, turn):
     """Its first bytes are enough."""
     write = [Step.WRITE, b"", b"id", 1, 0, 1, {0: [(0, bytes(4096))]}]
 
-    assert not _is_call(cbor2.dumps([sender, [write], *turn])[:100])
+    assert not is_call(cbor2.dumps([sender, [write], *turn])[:100])
 
 
 def run_job(cluster: Cluster) -> int:

@@ -33,6 +33,8 @@ class Pair:
         for _ in range(seconds):
             self.now += 1
             for writer in writers:
+                if entry := writer.sign_of_life(is_behind=False):
+                    self.deliver(entry)
                 if entry := writer.next_entry():
                     self.deliver(entry)
                     writer.proposed(is_committed=True)
@@ -82,6 +84,22 @@ def test_a_silent_server_loses_its_turn(pair):
     assert pair.waiter.granted.is_set()
     with pytest.raises(TurnLost):
         commit(pair.ann, pair.holder)
+
+
+def test_a_late_sign_of_life_does_not_put_its_server_back_into_the_queue(pair):
+    """A server that is behind sends them for a turn that it has already passed on."""
+    commit(pair.ann, pair.holder)
+    late = pair.ann.sign_of_life(is_behind=True)
+    pair.run(1, pair.ann)
+    pair.deliver(late)
+    assert pair.bob.machine.state.queue == ["bob"]
+
+
+def test_a_lone_writer_sends_signs_of_life_only_while_it_cannot_know_who_waits(pair):
+    """So a transaction that is left open does not wear the disks."""
+    pair.bob.end_turn(pair.waiter)
+    pair.deliver(pair.ann.entry(Step.LEAVE, "bob"))
+    assert [bool(pair.ann.sign_of_life(is_behind=it)) for it in (False, True)] == [False, True]
 
 
 def test_an_election_does_not_count_as_silence(pair):

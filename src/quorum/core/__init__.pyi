@@ -26,6 +26,7 @@ from quorum.core.events import Proposed as Proposed
 from quorum.core.events import ReadRequested as ReadRequested
 from quorum.core.events import Received as Received
 from quorum.core.events import Recovered as Recovered
+from quorum.core.events import RoomChanged as RoomChanged
 from quorum.core.events import SearchEnded as SearchEnded
 from quorum.core.events import SnapshotArrived as SnapshotArrived
 from quorum.core.events import SnapshotRequested as SnapshotRequested

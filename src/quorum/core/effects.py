@@ -37,6 +37,8 @@ class Refusal(Enum):
     """Its results would be wrong; ask another server."""
     OVERLOADED = "overloaded"
     """Too many bytes wait for a majority or for the state machine: back off."""
+    DISK_FULL = "the leader's disk is full"
+    """Reads go on. Commands are accepted again when there is room."""
     TRANSFERRING = "leadership is being handed over"
     """A leadership transfer takes at most one election timeout; retry after it."""
     CHANGE_PENDING = "a change of members is under way, or this leader has not committed yet"

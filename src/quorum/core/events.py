@@ -233,6 +233,13 @@ class StateBackedUp:
 
 
 @frozen
+class RoomChanged:
+    """The disk has run out of room, or has some again. A leader without room refuses commands."""
+
+    is_full: bool
+
+
+@frozen
 class StateAccepted:
     """An operator has declared the state of an outvoted server right."""
 
@@ -257,6 +264,7 @@ Event: TypeAlias = (
     | SnapshotSent
     | StateDiscarded
     | StateBackedUp
+    | RoomChanged
     | StateAccepted
 )
 """Anything that a driver tells the core."""

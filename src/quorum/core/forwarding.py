@@ -82,6 +82,8 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
         refusal = Refusal.TRANSFERRING
     elif state.is_paused:
         refusal = Refusal.PAUSED
+    elif state.is_full:
+        refusal = Refusal.DISK_FULL
     elif state.overloaded:
         refusal = Refusal.OVERLOADED
     else:

@@ -52,6 +52,7 @@ from quorum.core.events import (
     ReadRequested,
     Received,
     Recovered,
+    RoomChanged,
     SearchEnded,
     SnapshotArrived,
     SnapshotRequested,
@@ -321,6 +322,8 @@ class Raft:
                 repair.on_state_discarded(state)
             case StateBackedUp():
                 state.comparison.is_backed_up = True
+            case RoomChanged():
+                state.is_full = event.is_full
             case StateAccepted():
                 comparison.on_state_accepted(state)
             case _ as never:

@@ -47,6 +47,8 @@ def on_proposed(state: State, event: Proposed) -> None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif state.is_paused:
         state.refuse(event.tag, Refusal.PAUSED)
+    elif state.is_full:
+        state.refuse(event.tag, Refusal.DISK_FULL)
     elif state.overloaded:
         state.refuse(event.tag, Refusal.OVERLOADED)
     else:

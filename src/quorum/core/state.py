@@ -311,6 +311,8 @@ class State:
     sending: dict[NodeId, None] = field(factory=dict)
     """Peers to which a snapshot is being sent. A transfer can outlast the term that began it."""
     snapshot_requested: bool = False
+    is_full: bool = False
+    """True while no snapshot makes room on the disk, so that a leader refuses commands."""
     machine_schemas: bytes = b""
     member_schemas: dict[NodeId, bytes] = field(factory=dict)
     """The schemas of our commands, and those of the members that have others (see `schemas`)."""

@@ -212,6 +212,7 @@ class OnDisk(Protocol):
     def sync(self, index: Index) -> None:
         """Store this index, and make the whole state durable. An error stops the server.
 
+        Only after `DiskFull` it goes on, and calls this again later: raise it if that is safe.
         This is also called after `migrate` and `after_recovery`. Commit their changes only here,
         together with the index, so that they are not repeated after a crash.
         """

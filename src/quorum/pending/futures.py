@@ -227,6 +227,8 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             return Overloaded(
                 "too many bytes wait for a majority or for the state machine: back off, then retry"
             )
+        case Refusal.DISK_FULL:
+            return Overloaded(f"{refusal.reason.value}: free some space there, then retry")
         case Refusal.PAUSED | Refusal.TOO_EARLY:
             return Overloaded(f"{refusal.reason.value}: back off, then retry")
         case Refusal.NO_TAKEOVER:

@@ -22,6 +22,10 @@ __all__ = ["IncomingSnapshot", "SnapshotData", "Storage", "StoredSnapshot", "new
 CHUNK_BYTES = 1 << 20
 """Snapshots are read from a storage in chunks of this many bytes."""
 
+COMPACTIONS_MAX = 2
+"""Snapshots that are taken to make room for one write. If it fails once more, the server refuses
+further commands, so a storage may then give up any space that it has kept for a snapshot."""
+
 SPARE_SNAPSHOTS_MAX = 2
 """The number of snapshots kept in addition to the current one: the newest local snapshot and a
 received one. Either may become current soon."""
@@ -123,7 +127,7 @@ class Storage(Protocol):
 
         After an error no later call may succeed: a failed sync may have dropped data that a second
         sync would report as written. The exception is `DiskFull`, which says that the batch can be
-        repeated after a trim.
+        repeated after a trim, or when space has become free; see `COMPACTIONS_MAX`.
         """
         ...
 

@@ -255,11 +255,16 @@ class JournalFiles:
 
         After an error the directory is as it was.
         """
-        draft = self.draft_snapshot(mark)
+        reserved, draft = self.reserve.size(), self.draft_snapshot(mark)
         try:
             for chunk in gathered(chunks):
                 draft.write(chunk)
             self.save_draft(draft)
+        except OSError:
+            draft.discard()
+            if self.reserve.size() < reserved:  # or the log would use up that space unnoticed
+                self._fill_reserve()
+            raise
         finally:
             draft.discard()
 
@@ -431,8 +436,8 @@ class JournalFiles:
 
     def _full(self) -> DiskFull:
         return DiskFull(
-            f"no space is left for {self._layout.directory}. This server acknowledges nothing "
-            "more; what it acknowledged is safe. Free some space, then restart it"
+            f"no space is left for {self._layout.directory}. What this server has acknowledged is "
+            "safe. Free some space, and it goes on by itself"
         )
 
     def _fill_reserve(self) -> None:

@@ -35,7 +35,7 @@ from quorum.errors import (
 )
 from quorum.log import log_event
 from quorum.machine.state_machine import SnapshotData
-from quorum.storage import first_mark, new_server_id
+from quorum.storage import COMPACTIONS_MAX, first_mark, new_server_id
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.journal_files import (
     FILL_BYTES,
@@ -199,6 +199,8 @@ class JournalStorage:
         """Calls that the thread has not finished."""
         self._started: Job[None] | None = None
         """A write that `persist_nowait` began and did not wait for."""
+        self._failures = 0
+        """How often in a row `persist` has found the disk full."""
         self._seconds, self._writes = 2 * SHORT_SECONDS, 0
 
     @property
@@ -251,14 +253,21 @@ class JournalStorage:
 
     async def persist(self, batch: Sequence[Persist]) -> None:
         """See `Storage.persist`."""
-        # `persist_nowait` has already started the first write of this batch.
-        if self._started is not None:
-            started, self._started = self._started, None
-            await self._wait(started)
-            batch = batch[1:]
-        if batch:
-            self._check_open()
-            await self._call(partial(self._persist, batch))
+        try:
+            # `persist_nowait` has already started the first write of this batch.
+            if self._started is not None:
+                started, self._started = self._started, None
+                await self._wait(started)
+                batch = batch[1:]
+            if batch:
+                self._check_open()
+                await self._call(partial(self._persist, batch))
+        except DiskFull:
+            self._failures += 1
+            if self._failures > COMPACTIONS_MAX:
+                await self._call(self._files.reserve.give_up)
+            raise
+        self._failures = 0
 
     async def trim(self, order: Trim) -> None:
         """See `Storage.trim`."""

@@ -24,7 +24,7 @@ class Reserve:
         self.is_needed = False
         """True if a write has found the disk full since the last `fill`."""
         self.is_lent = False
-        """True from `lend` until the next `fill`. Meanwhile no commands may be added to the log."""
+        """True from `lend` until `fill` or `give_up`. Meanwhile the log takes no commands."""
         self._disk, self._path = disk, directory / RESERVE_NAME
         self._lock = threading.Lock()
 
@@ -32,7 +32,7 @@ class Reserve:
         """Bring the file to this size. If the disk is too small, take half of what is free."""
         with self._lock:
             self.is_needed = self.is_lent = False
-            start = end = self._size()
+            start = end = self.size()
             if start > 2 * size:  # the state has shrunk, or has moved to files of its own
                 self._disk.truncate(self._path, size)
             if start >= size:
@@ -47,7 +47,7 @@ class Reserve:
             except OSError as error:
                 if error.errno not in NO_SPACE:
                     raise
-                if self._size():
+                if self.size():
                     self._disk.truncate(self._path, (start + end) // 2)
 
     def spend(self, write: Callable[[], T]) -> T:
@@ -59,7 +59,7 @@ class Reserve:
                 raise
             with self._lock:
                 self.is_needed = True
-                if not self._size():
+                if not self.size():
                     raise
                 self._disk.truncate(self._path, 0)
         return write()
@@ -72,10 +72,16 @@ class Reserve:
         """
         with self._lock:
             self.is_needed = self.is_lent = True
-            if self._size():
+            if self.size():
                 self._disk.truncate(self._path, 0)
 
-    def _size(self) -> int:
+    def give_up(self) -> None:
+        """Free the reserve for the log, because no snapshot has made room."""
+        self.lend()
+        self.is_lent = False
+
+    def size(self) -> int:
+        """Return the number of bytes that are reserved now."""
         try:
             with closing(self._disk.open(self._path)) as source:
                 return source.size

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from functools import partial
 from logging import ERROR, INFO, WARNING
 from typing import Any, assert_never
 
@@ -66,7 +65,7 @@ from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
 from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
 from quorum.trio.digest_taker import DigestTaker, Trial
-from quorum.trio.full_disk import compact_log
+from quorum.trio.full_disk import FullDisk
 from quorum.trio.futures import PendingTasks
 from quorum.trio.inbox import Inbox
 from quorum.trio.lease_reads import LeaseReads
@@ -143,8 +142,10 @@ class Loop:
         self._now = trio.lowlevel.current_clock().current_time
         self._last_behind = self._now()
         self._last_leader: NodeId | None = None
-        compact = partial(compact_log, core, self.applier, self.snapshots, config)
-        self._writer = StorageWriter(storage, self._deliver, compact)
+        self.full_disk = FullDisk(
+            core, self.applier, self.snapshots, self.inbox, config, refuses=host.directory is None
+        )
+        self._writer = StorageWriter(storage, self._deliver, self.full_disk.make_room)
         self._sender = SnapshotSender(
             self.id,
             storage,

@@ -31,6 +31,7 @@ from quorum.core.log import Log
 from quorum.core.messages import Index, SnapshotMark
 from quorum.errors import (
     ConfigError,
+    DiskFull,
     MachineFailed,
     QuorumError,
     SnapshotFailed,
@@ -188,6 +189,8 @@ class MachineHost:
             return
         try:
             self._on_disk.sync(index)
+        except DiskFull:
+            raise
         except Exception as error:
             raise MachineFailed(
                 f"the state machine raised {error!r:.300} while syncing {self.directory}. The "

@@ -731,6 +731,9 @@ async def open_server(
                         nursery.start_soon(loop.supervise, keep)
                     nursery.start_soon(loop.supervise, partial(keep_differences, loop))
                     nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
+                    folder = storage.state_directory and storage.state_directory.parent
+                    resume = partial(loop.full_disk.run, folder, server.transfer_leadership)
+                    nursery.start_soon(loop.supervise, resume)
                     yield server
             except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
                 problem = error

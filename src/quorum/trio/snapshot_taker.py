@@ -20,7 +20,7 @@ from attrs import frozen
 
 from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
 from quorum.core.messages import Index, SnapshotMark
-from quorum.errors import SnapshotFailed, StorageError
+from quorum.errors import DiskFull, SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
 from quorum.machine.state_machine import SnapshotData, snapshot_bytes
@@ -122,10 +122,14 @@ class SnapshotTaker:
         self._served, self._waiters = self._waiters, []
         self._requested = trio.Event()
         self.schedule.begun()
-        # Outside the `try`, because a failed sync must stop the server.
         if self._host.directory is not None:
-            await self._host.call(partial(self._sync, mark))
-            nursery.start_soon(self._save, mark, CHECKPOINT)
+            try:  # any other error of a sync must stop the server
+                await self._host.call(partial(self._sync, mark))
+            except DiskFull as full:
+                self.disk_work = None
+                nursery.start_soon(self._fail, mark, SnapshotFailed(*full.args))
+            else:
+                nursery.start_soon(self._save, mark, CHECKPOINT)
             return
         try:
             if self._host.thread is not None:

@@ -8,6 +8,7 @@ single proposal costs no task switch.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import count
 
 import trio
 
@@ -15,9 +16,6 @@ from quorum.core.effects import Persist, Trim
 from quorum.core.events import Persisted
 from quorum.errors import DiskFull
 from quorum.storage import Storage
-
-COMPACTIONS_MAX = 2
-"""Snapshots that are taken to make room for one write, before the server stops."""
 
 
 class StorageWriter:
@@ -27,9 +25,9 @@ class StorageWriter:
         self,
         storage: Storage,
         deliver: Callable[[Sequence[Persisted]], None],
-        compact_log: Callable[[DiskFull], Awaitable[None]],
+        make_room: Callable[[DiskFull, int], Awaitable[None]],
     ) -> None:
-        self._compact_log = compact_log
+        self._make_room = make_room
         self._trimmed = trio.Event()
         """Set while no trim is ordered or under way."""
         self._trimmed.set()
@@ -76,14 +74,15 @@ class StorageWriter:
                 self._is_writing = False
 
     async def _persist(self, batch: Sequence[Persist]) -> None:
-        """Write a batch. If the disk is full, compact the log first."""
-        for _ in range(COMPACTIONS_MAX):
+        """Write a batch. If the disk is full, repeat it until there is room; see `full_disk`."""
+        for attempt in count(1):
             try:
-                return await self._storage.persist(batch)
+                await self._storage.persist(batch)
             except DiskFull as full:
-                await self._compact_log(full)
+                await self._make_room(full, attempt)
                 await self._trimmed.wait()
-        return await self._storage.persist(batch)
+            else:
+                return
 
     async def _run_trims(self) -> None:
         """Perform trims in a separate task, so that deleting files does not delay writes."""

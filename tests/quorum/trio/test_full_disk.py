@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,11 +17,16 @@ from quorum import (
     JournalStorage,
     Members,
     MemoryNetwork,
+    Overloaded,
+    SnapshotFailed,
+    Unavailable,
     open_server,
 )
 from quorum.core.effects import Persist
 from quorum.core.messages import Entries
 from quorum.testing import FaultyDisk
+from quorum.trio import full_disk
+from quorum.trio.full_disk import POLL_SECONDS, RETRY_SECONDS
 from tests.quorum.disk_cluster import FileJournal
 
 SPACE = 400_000
@@ -162,13 +167,122 @@ async def test_the_reserve_grows_with_the_state(autojump_clock):
             await server.propose(bytes(5_000))
 
 
-async def test_a_server_stops_if_no_snapshot_fits(autojump_clock):
-    """The error says what to do."""
-    with pytest.raises(DiskFull, match="Free some space"):  # noqa: PT012 - the block is the point
-        async with alone(FaultyDisk(space=SPACE), Counter(SPACE)) as server:
-            await server.wait_leader()
-            for _ in range(SPACE):
-                await server.propose(bytes(5_000))
+async def fill(server, size=5_000):
+    """Propose commands until one is refused, and return how many were applied."""
+    for count in range(SPACE):
+        try:
+            await server.propose(bytes(size))
+        except Overloaded as refusal:
+            assert "disk is full" in str(refusal)  # noqa: PT017 - the count is the result
+            return count
+    raise AssertionError("the disk never became full")
+
+
+@pytest.mark.parametrize("has_failed_before", [False, True])
+async def test_a_server_refuses_commands_and_serves_reads_until_a_snapshot_fits(
+    autojump_clock, caplog, has_failed_before
+):
+    """An earlier snapshot that did not fit has left the reserve for the last write."""
+    disk, machine = FaultyDisk(space=SPACE), Counter(SPACE)
+    async with alone(disk, machine) as server:
+        await server.wait_leader()
+        await server.propose(b"")
+        if has_failed_before:
+            with pytest.raises(SnapshotFailed):
+                await server.take_snapshot()
+        count = 1 + await fill(server)
+        await trio.sleep(10 * RETRY_SECONDS)
+        await server.read_barrier()
+        assert (count, 0) == (machine.total, await fill(server))
+        assert "Free some space" in caplog.text
+
+        disk.space = 4 * SPACE
+        await trio.sleep(2 * RETRY_SECONDS)
+        assert count + 1 == await server.propose(b"")
+
+
+async def test_commands_are_accepted_soon_after_space_is_freed(autojump_clock, monkeypatch):
+    """The server watches the free space, and does not wait for its next periodic attempt."""
+    disk = FaultyDisk(space=SPACE)
+
+    async def free_bytes(_):
+        return disk.space
+
+    monkeypatch.setattr(full_disk, "_free_bytes", free_bytes)
+    async with alone(disk, Counter(SPACE)) as server:
+        await server.wait_leader()
+        count = await fill(server)
+        await trio.sleep(2 * POLL_SECONDS)
+        disk.space = 10 * SPACE
+        await trio.sleep(2 * POLL_SECONDS)
+        assert count + 1 == await server.propose(b"")
+
+
+async def test_a_write_that_does_not_fit_at_all_waits_for_room(autojump_clock):
+    """Meanwhile the server counts as stalled, so that its clients go elsewhere."""
+    disk, machine = FaultyDisk(space=SPACE), Counter()
+    async with alone(disk, machine) as server:
+        await server.wait_leader()
+        server.submit(bytes(SPACE))
+        await trio.sleep(10 * RETRY_SECONDS)
+        assert server.statistics().stalled
+        disk.space = 4 * SPACE
+        await trio.sleep(2 * RETRY_SECONDS)
+        assert await server.propose(b"") == 2
+
+
+@pytest.mark.parametrize("are_all_full", [False, True])
+async def test_a_leader_without_room_lets_another_server_try(autojump_clock, are_all_full):
+    """If none has room, all of them serve reads."""
+    names, network = ("ann", "bob", "cem"), MemoryNetwork()
+    disks, machines = {n: FaultyDisk() for n in names}, {n: Counter(SPACE) for n in names}
+    async with AsyncExitStack() as stack:
+        servers = {}
+        for name in names:
+            parts = {"storage": journal(disks[name], name, names), "links": network.link(name)}
+            opened = open_server(name, machines[name], config=Config(forward=True), **parts)
+            servers[name] = await stack.enter_async_context(opened)
+        first = await servers["ann"].wait_leader()
+        for name in names if are_all_full else [first]:
+            disks[name].space = SPACE
+        other, count = servers[min(set(names) - {first})], 0
+        for _ in range(200):
+            with suppress(Unavailable):
+                count = await other.propose(bytes(5_000))
+            await trio.sleep(0.5)
+        assert (count < 100) == are_all_full
+        for server in servers.values() if are_all_full else [other]:
+            await server.read_barrier()
+
+        for disk in disks.values():
+            disk.space = None
+        await trio.sleep(2 * RETRY_SECONDS)
+        await other.propose(b"")
+        await trio.sleep(3)
+    assert [count + 1] * 3 == [machine.total for machine in machines.values()]
+
+
+async def test_a_machine_on_disk_may_put_off_its_sync(tmp_path):
+    """Its server keeps the log, and goes on."""
+
+    class WithoutRoom(FileJournal):
+        is_full = True
+
+        def sync(self, index):
+            if self.is_full:
+                raise DiskFull("no room for the state")
+            super().sync(index)
+
+    storage = JournalStorage(tmp_path, node="ann", cluster="x", members=Members(("ann",)))
+    machine, links = WithoutRoom(), MemoryNetwork().link("ann")
+    async with open_server("ann", machine, storage=storage, links=links, config=QUICK) as ann:
+        await ann.wait_leader()
+        await ann.propose(b"a")
+        with pytest.raises(SnapshotFailed, match="no room for the state"):
+            await ann.take_snapshot()
+        await ann.propose(b"b")
+        machine.is_full = False
+        assert await ann.take_snapshot()
 
 
 async def test_leaders_and_followers_go_on(autojump_clock):

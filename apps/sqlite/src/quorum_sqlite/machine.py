@@ -60,6 +60,10 @@ class Step(IntEnum):
     """Supply such pages, each with the ID that `State.wanted` had for it."""
     EVICT = 5
     """Remove the first server from the queue, if `State.signs_of_life` still has this value."""
+    ALIVE = 6
+    """Change nothing. Like any step of the first server in the queue, it is a sign of life."""
+    ROOM = 7
+    """Tell the others how many bytes the sender can still store."""
 
 
 @define
@@ -84,6 +88,8 @@ class State:
     wanted: dict[int, bytes] = field(factory=dict)
     """Pages that are damaged at some server, each with the ID of a state since which it has not
     changed. So a late repair is ignored, but writes to other pages cannot hold a repair up."""
+    room: dict[str, int] = field(factory=dict)
+    """The bytes that each server can still store, roughly; see `quorum_sqlite.room`."""
     schedules: bytes = b""
     """`quorum_sqlite.schedules` fills this before the state is saved."""
 
@@ -144,6 +150,8 @@ class PageMachine(StateMachine, OnDisk):
                 queue.remove(name)
             case Step.EVICT, [state.signs_of_life]:
                 del queue[:1]
+            case Step.ROOM, [size]:
+                state.room[sender] = size
             case Step.WANT, [numbers]:
                 state.wanted = dict.fromkeys(numbers, state.id) | state.wanted
             case Step.REPAIR, [pages]:

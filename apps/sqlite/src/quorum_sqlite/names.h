@@ -1,7 +1,7 @@
 /* Decides which names are those of replicated databases, and finds their servers. `names.py`
  * describes and writes the files that are read here. This is a part of `vfs.c`. */
 
-#define SOCKET_NAME "sqlite-2.socket"
+#define SOCKET_NAME "sqlite-3.socket"
 #define MARKER_START "This file stands for a replicated SQLite database"
 #define POINTER_SUFFIX "-quorum"
 #define DECLARED_VARIABLE "SQLITE_REPLICATED_NAMES"
@@ -81,10 +81,26 @@ static int remember(const char *name) {
     return 1;
 }
 
+static int is_unreadable(const char *path) {
+    return faccessat(AT_FDCWD, path, R_OK, AT_EACCESS) && errno == EACCES;
+}
+
+/* Return whether a name has a pointer, but this process may not read that or the marker. */
+static int is_forbidden(const char *name) {
+    char pointer[2 * PATH_BYTES];
+    struct stat status;
+    resolve(name, pointer);
+    strcat(pointer, POINTER_SUFFIX);
+    if (stat(pointer, &status)) return 0;
+    int has_marker = !stat(name, &status) && S_ISREG(status.st_mode);
+    return is_unreadable(pointer) || (has_marker && is_unreadable(name));
+}
+
 /* This must not open the file itself: closing an ordinary database would drop SQLite's locks. */
 static int is_replicated(const char *name) {
     char directory[PATH_BYTES];
-    return known_name(name, "") || find_directory(name, directory) || is_declared(name);
+    return known_name(name, "") || find_directory(name, directory) || is_declared(name) ||
+           is_forbidden(name);
 }
 
 /* Return 0 if the marker or directory of a replicated database was deleted or overwritten. */

@@ -94,6 +94,8 @@ def _open_cluster(database: Path, timeout: float, query: str = "") -> Iterator[s
     try:
         cluster = sqlite3.connect(uri, timeout=timeout, uri=True)
     except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode == sqlite3.SQLITE_PERM:
+            problem = f"this user lacks the permission to read {database} or {database}-quorum"
         raise ValueError(problem) from error
     with closing(cluster):
         if not cluster.execute("PRAGMA quorum_error").fetchall():

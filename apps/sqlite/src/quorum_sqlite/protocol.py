@@ -11,7 +11,7 @@ from enum import IntEnum
 from struct import Struct
 from typing import Final
 
-SOCKET_NAME: Final = "sqlite-2.socket"
+SOCKET_NAME: Final = "sqlite-3.socket"
 """The socket's name in the folder `state`. The number is the version of this protocol."""
 
 PAGE: Final = 4096
@@ -38,7 +38,7 @@ NO_MAJORITY: Final = "This server cannot reach a majority of the cluster."
 
 
 class Request(IntEnum):
-    """What a connection asks for. `WRITE`, `END` and `ATTACH` get no reply."""
+    """What a connection asks for. `WRITE`, `END`, `ATTACH` and `KEEP_TURN` get no reply."""
 
     BEGIN_READ = 0
     BEGIN_STALE_READ = 1
@@ -57,6 +57,8 @@ class Request(IntEnum):
     """Read whatever this server has, however old. Only `export` does that."""
     ATTACH = 10
     """Continue a transaction that has begun without a request, on the state of this frame."""
+    KEEP_TURN = 11
+    """Confirm `BEGIN_WRITE`, which is only a guess. If this is late, `UPGRADE` follows."""
 
 
 class RequestFailed(Exception):
@@ -98,6 +100,6 @@ class PageDamaged(RequestFailed):
 
 
 class NoRoom(RequestFailed):
-    """The pages of a large transaction cannot be stored: "database or disk is full"."""
+    """The transaction has changed nothing, for lack of space: "database or disk is full"."""
 
     code = 13  # SQLITE_FULL

@@ -57,7 +57,7 @@ class PagesAndSchedules(PageMachine):
         """Turn each call into a step, so that it is applied and saved in order with the others."""
         payloads = list(entries.payloads)
         for place, payload in enumerate(payloads):
-            if _is_call(payload):
+            if is_call(payload):
                 entry = entries.terms[place], entries.stamps[place], entries.kinds[place], payload
                 payloads[place] = cbor2.dumps(["", [[CALL, entries.first + place, *entry]]])
         self._results.clear()
@@ -99,7 +99,7 @@ class PagesAndSchedules(PageMachine):
         return b"" if data == self._empty else data
 
 
-def _is_call(payload: bytes) -> bool:
+def is_call(payload: bytes) -> bool:
     """A call is in a session, or has a dict of arguments where other entries have their steps.
 
     Both follow a name in a short list. Only that name is decoded, because steps can be large.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import socket
+import stat
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -22,6 +23,7 @@ from quorum.settings import Settings
 from quorum_sqlite.names import create_marker, write_pointer
 from quorum_sqlite.protocol import REFUSED, REPLY, SOCKET_NAME
 from quorum_sqlite.redo_log import RedoLog
+from quorum_sqlite.room import PatientMachine, Room
 from quorum_sqlite.schedules import PagesAndSchedules
 from quorum_sqlite.session import OpenTransactions, Session
 from quorum_sqlite.shared import SharedPages, lease_time
@@ -45,6 +47,9 @@ FINISH_SECONDS_MAX = 3.0
 
 LEASES_PER_ELECTION_TIMEOUT: Final = 5
 """This gives the default of `read_lease`: 0.1 seconds in a LAN."""
+
+WORK_SECONDS_MAX = 30.0
+"""A server that has applied no entry for so long counts as hung, and sends no signs of life."""
 
 RETRY_SECONDS: Final = 0.02
 SOCKET_PATH_BYTES_MAX: Final = 100
@@ -78,7 +83,7 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     election_timeout, lease = settings.raft.election_timeout, settings.raft.read_lease
     lease = election_timeout / LEASES_PER_ELECTION_TIMEOUT if lease is None else lease
     settings = evolve(settings, raft=evolve(settings.raft, forward=True, read_lease=lease))
-    machine, parts = PagesAndSchedules(), settings.parts(await_founders=True)
+    machine, parts = PatientMachine(), settings.parts(await_founders=True)
     async with (
         quorum.open_server(settings.name, machine, timeout=4 * election_timeout, **parts) as server,
         background_tasks() as nursery,
@@ -90,6 +95,8 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
         writer = Writer(machine, settings.name, silence_timeout=2 * election_timeout)
         server.publish_lease(machine.shared.set_lease)
         barriers = _ReadBarriers(server, machine.shared)
+        room = Room(machine, writer, settings.name)
+        server.amend_statistics = room.amend
         transactions, complete = OpenTransactions(), Event()
         session = partial(
             Session,
@@ -97,11 +104,14 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
             read_barrier=barriers.request,
             complete=complete,
             transactions=transactions,
+            room=room,
         )
         with _listen(machine.directory) as listener:
             nursery.start_soon(barriers.run)
             nursery.start_soon(_allow_stale_reads, server, machine.redo_log, complete)
             nursery.start_soon(_send, writer, server)
+            nursery.start_soon(_show_life, writer, server, election_timeout / 2)
+            nursery.start_soon(room.watch, server)
             nursery.start_soon(_accept, listener, session)
             # A follower collects entries for a while, unless somebody waits for one. That would
             # delay each change of the turn.
@@ -189,10 +199,23 @@ def _listen(directory: Path) -> socket.socket:
         listener.bind(str(path) if is_short else f"/proc/self/fd/{folder}/{path.name}")
     finally:
         os.close(folder)
+    _admit_group(directory, path)
     listener.listen(socket.SOMAXCONN)
     listener.setblocking(False)
     path.replace(directory / SOCKET_NAME)
     return listener
+
+
+def _admit_group(state: Path, socket_path: Path) -> None:
+    """Let the directory's group connect, if it may enter the folder `state`, or may replace it."""
+    directory = state.parent.stat()
+    if directory.st_mode & stat.S_IWGRP:
+        with suppress(PermissionError):  # the server is not in that group
+            os.chown(state, -1, directory.st_gid)
+            state.chmod(state.stat().st_mode | stat.S_IRGRP | stat.S_IXGRP)
+    with suppress(PermissionError):
+        os.chown(socket_path, -1, state.stat().st_gid)
+        socket_path.chmod(0o660)
 
 
 def _connection_limit() -> int:
@@ -233,6 +256,21 @@ async def _accept(listener: socket.socket, session: Callable[[socket.socket], Se
         if trio.current_time() >= quiet_until:
             quiet_until = trio.current_time() + REFUSAL_LOG_SECONDS
             log.warning(reason)
+
+
+async def _show_life(writer: Writer, server: quorum.Server, interval: float) -> None:
+    """Keep the turn, also while a checkpoint or a large commit keeps the machine's thread busy."""
+    applied, progress_at = 0, trio.current_time()
+    while True:
+        statistics, now = server.statistics(), trio.current_time()
+        is_behind = statistics.applied < statistics.commit
+        if statistics.applied > applied or not is_behind:
+            applied, progress_at = statistics.applied, now
+        entry = writer.sign_of_life(is_behind=is_behind)
+        if entry and now < progress_at + WORK_SECONDS_MAX:
+            with trio.move_on_after(interval), suppress(quorum.ProposalError):
+                await server.propose(entry)
+        await trio.sleep_until(now + interval)
 
 
 async def _send(writer: Writer, server: quorum.Server) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 import sys
 from collections.abc import Callable, Mapping
@@ -31,6 +32,7 @@ from quorum_sqlite.protocol import (
     RequestFailed,
     TurnLost,
 )
+from quorum_sqlite.room import Room
 from quorum_sqlite.shared import state_tag
 from quorum_sqlite.writer import Commit, Turn, Writer
 
@@ -49,6 +51,9 @@ WAITING_SECONDS: Final = 0.25
 CURRENT_SECONDS: Final = 1.0
 """So long after a lease, a writer asks for the turn while its barrier is under way. Later it waits
 for the barrier first, because a server that is far behind would hold up all writers."""
+
+GUESS_SECONDS: Final = 0.25
+"""A statement that seemed to write loses its turn after so long, unless it has begun to write."""
 
 SCAN_PAGES_MIN: Final = 8
 """After a reply with so many consecutive pages, the server reads ahead."""
@@ -88,23 +93,28 @@ class Session:
         read_barrier: returns an event that is set once this server has all earlier commits.
         complete: is set once this server has all that was ever committed on this machine.
         transactions: those of this server.
+        room: refuses the commits for which the disks are too full.
 
     """
 
     def __init__(
         self,
         stream: socket.socket,
+        *,
         writer: Writer,
         read_barrier: Callable[[], Event],
         complete: Event,
         transactions: OpenTransactions,
+        room: Room,
     ) -> None:
         self._stream, self._writer, self._read_barrier = stream, writer, read_barrier
-        self._machine, self._transactions = writer.machine, transactions
+        self._machine, self._transactions, self._room = writer.machine, transactions, room
         self._view: View | None = None
         self._attach_to: tuple[int, int] | None = None
         """The arguments of `ATTACH`. The next request performs it, and so can report its error."""
         self._turn: Turn | None = None
+        self._guess_ends_at: float | None = None
+        """Is set while the connection has the turn, but has not confirmed that it writes."""
         self._complete, self._owner = complete, _describe_peer(stream)
         self._is_stale = False
         """True if the transaction has begun without a barrier."""
@@ -120,11 +130,14 @@ class Session:
         with self._stream, self._stream.makefile("rb") as requests, suppress(_Disconnected):
             try:
                 while True:
+                    self._end_wrong_guess()
                     kind, number, shared_id = REQUEST.unpack(_receive(requests.read, REQUEST.size))
                     if kind == Request.WRITE:
                         self._write(number, _receive(requests.read, PAGE))
                     elif kind == Request.ATTACH:
                         self._attach_to = shared_id, number
+                    elif kind == Request.KEEP_TURN:
+                        self._guess_ends_at = None
                     elif kind == Request.END:
                         self._view = self._attach_to = None
                         self._transactions.sessions.discard(self)
@@ -193,7 +206,7 @@ class Session:
         if kind == Request.BEGIN_WRITE and is_current:
             self._turn = self._writer.request_turn(self._owner)
         if not self._is_stale:
-            self._wait(self._read_barrier(), lambda: NO_MAJORITY)
+            self._wait(self._read_barrier(), self._room.why_behind)
         if kind == Request.BEGIN_STALE_READ:
             self._wait(self._complete, lambda: _INCOMPLETE)
             self._machine.shared.allow_stale_reads()
@@ -205,6 +218,8 @@ class Session:
             shared = self._machine.shared.share(self._machine.file, view.state_id, view.count)
         self._view, self._cached_id = view, view.state_id
         self._reply(shared=shared)
+        if kind == Request.BEGIN_WRITE:
+            self._guess_ends_at = monotonic() + GUESS_SECONDS
 
     def _attach(self, shared_id: int, last: int) -> None:
         """Take over a transaction that has begun without a request."""
@@ -252,10 +267,18 @@ class Session:
 
     # Writing.
 
+    def _end_wrong_guess(self) -> None:
+        """Wait for the next request. If it is late, let the transaction go on as a reader."""
+        if self._guess_ends_at is not None:
+            requests = select.poll()
+            requests.register(self._stream, select.POLLIN)
+            if not requests.poll(1000 * max(0.0, self._guess_ends_at - monotonic())):
+                self._end_turn()
+
     def _end_turn(self) -> None:
         if self._turn is not None:
             self._writer.end_turn(self._turn)
-        self._turn = self._write_error = self._upgrade_barrier = None
+        self._turn = self._write_error = self._upgrade_barrier = self._guess_ends_at = None
         self._written = PageMap(self._machine.directory)
 
     def _upgrade(self) -> None:
@@ -302,7 +325,8 @@ class Session:
             self._end_turn()
 
     def _commit(self, view: View, *, had_schema: bool) -> None:
-        assert self._turn is not None
+        if self._turn is None:
+            raise TurnLost
         pages, first = self._written, self._written[0]
         if int.from_bytes(first[_PAGE_SIZE]) != PAGE:
             raise RequestFailed(f"Pages must have {PAGE} bytes. Use `quorum-sqlite import`.")
@@ -310,6 +334,7 @@ class Session:
         pages[0] = first[: _JOURNAL_MODE.start] + _ROLLBACK_JOURNAL + first[_JOURNAL_MODE.stop :]
         if any(first[SCHEMA_COOKIE]) and not had_schema:
             pages[0] = with_new_schema_cookie(pages[0], os.urandom(8))
+        self._room.check(len(pages) * PAGE)
         count = int.from_bytes(first[_PAGE_COUNT])
         commit = self._writer.commit(self._turn, view, pages, count)
         if not self._has_ended(commit):

@@ -39,7 +39,7 @@
 
 enum {
     BEGIN_READ, BEGIN_STALE_READ, BEGIN_WRITE, UPGRADE, READ, WRITE, SYNC, RELEASE, END,
-    BEGIN_SALVAGE, ATTACH
+    BEGIN_SALVAGE, ATTACH, KEEP_TURN
 };
 enum {
     WAITING = -1, /* the code of a reply that only says that the server is still at work */
@@ -49,6 +49,7 @@ enum {
     GRACE_MS = 3000,         /* covers an election; the connection's own timeout begins after it */
     SILENCE_MS = 30000,      /* after so long without a reply, the server counts as dead */
     RECONNECT_MS = 50,
+    GUESS_MS = 100, /* less than `GUESS_SECONDS` in `session.py` */
 };
 
 typedef struct { uint32_t kind, number; uint64_t shared_id; } Request;
@@ -69,7 +70,8 @@ typedef struct Database {
     void **connection;   /* with `cache=shared`, SQLite puts the present user of the file there */
     void **busy_handler; /* a function of SQLite, and its argument */
     int socket;          /* -1 without a connection; closing it rolls the transaction back */
-    int lock, has_turn, is_cache_valid;
+    int lock, has_turn, is_cache_valid, is_read_only;
+    int64_t began;       /* when the transaction has asked to begin, in milliseconds */
     uint32_t begin_read; /* the request with which a reader begins */
     uint32_t count;      /* of pages */
     uint64_t state;      /* the tag of the state whose pages SQLite has in its cache, or 0 */
@@ -156,27 +158,43 @@ static void explain_file_limit(Database *db) {
                            "nothing. Close some connections, or raise the limit with `ulimit -n`.");
 }
 
-static int fail_to_connect(Database *db) {
-    int code = lose_server(db, SQLITE_IOERR_ACCESS);
+/* Give the reason for this `errno`. Return SQLITE_PERM if waiting for the server would not help. */
+static int fail_to_connect(Database *db, const char *directory, int error) {
+    lose_server(db, SQLITE_IOERR_ACCESS);
+    if (error == EACCES || error == EPERM || error == EAFNOSUPPORT) {
+        snprintf(db->reason, REASON_BYTES,
+                 "This process lacks the permission to connect to the Unix socket in %.200s/state. "
+                 "Run it in the group of that directory, give the group all rights to it, and "
+                 "restart the server. A sandbox must allow Unix sockets.", directory);
+        return SQLITE_PERM;
+    }
+    if (error == ENOENT)
+        snprintf(db->reason, REASON_BYTES,
+                 "The server is not running, or a sandbox hides its directory %.300s from this "
+                 "process. The transaction has changed nothing.", directory);
     explain_file_limit(db);
-    return code;
+    return SQLITE_IOERR_ACCESS;
 }
 
+/* Return a result code. */
 static int connect_to_server(Database *db) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     struct timeval limit = {.tv_sec = SILENCE_MS / 1000};
     char directory[PATH_BYTES];
-    if (!find_directory(db->path, directory)) return 0;
+    if (is_connected(db)) return SQLITE_OK;
+    if (!find_directory(db->path, directory)) return fail_to_connect(db, directory, 0);
     int folder = -1, size = sizeof address.sun_path;
     if (snprintf(address.sun_path, size, "%s/state/" SOCKET_NAME, directory) >= size) {
         folder = open(directory, O_RDONLY | O_CLOEXEC); /* gives the path a short name on Linux */
+        if (folder < 0) return fail_to_connect(db, directory, errno);
         snprintf(address.sun_path, size, "/proc/self/fd/%d/state/" SOCKET_NAME, folder);
     }
     open_socket(db);
+    int error = is_connected(db) ? 0 : errno;
     setsockopt(db->socket, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
-    if (connect(db->socket, (struct sockaddr *)&address, sizeof address)) disconnect(db);
+    if (!error && connect(db->socket, (struct sockaddr *)&address, sizeof address)) error = errno;
     if (folder >= 0) close(folder);
-    return db->socket >= 0;
+    return error ? fail_to_connect(db, directory, error) : SQLITE_OK;
 }
 
 /* Return whether the socket has data, or has ended, within this time. Signals do not extend it. */
@@ -256,8 +274,7 @@ static void attach(Database *db) {
     if (!db->is_local) return;
     db->is_local = 0;
     if (is_connected(db) && is_readable(db->socket, 0)) disconnect(db); /* its server has ended */
-    if (is_connected(db) || connect_to_server(db)) send_request(db, ATTACH, db->shared.last, NULL);
-    else fail_to_connect(db);
+    if (connect_to_server(db) == SQLITE_OK) send_request(db, ATTACH, db->shared.last, NULL);
 }
 
 /* Waiting for a lock. SQLite's busy handler knows the connection's timeout, and sleeps through this
@@ -311,11 +328,20 @@ static int request_lock(Database *db, uint32_t kind, int64_t began, Reply *reply
 }
 
 /* SQLite takes a shared lock before each write. A writer must wait for its turn first, and not
- * read a state that is outdated when the turn comes. So look at the statement that asks. */
+ * read a state that is outdated when the turn comes. So look at the statement that asks.
+ *
+ * This is a guess: the statement may write only to a temporary table, or find nothing to do. So the
+ * server takes the turn back unless `keep_turn` follows soon. */
 static int will_write(Database *db) {
+    if (db->is_read_only) return 0;
     for (void *each = NULL; (each = sqlite3.next_stmt(*db->connection, each));)
         if (sqlite3.stmt_busy(each) && !sqlite3.stmt_readonly(each)) return 1;
     return 0;
+}
+
+/* Confirm that guess. Return 0 if the server may have taken the turn back before it was told. */
+static int keep_turn(Database *db) {
+    return db->has_turn && send_request(db, KEEP_TURN, 0, NULL) && now_ms() < db->began + GUESS_MS;
 }
 
 static void forget_pages(Database *db) { memset(db->numbers, -1, sizeof db->numbers); }
@@ -340,12 +366,12 @@ static int begin_locally(Database *db) {
 static int begin(Database *db) {
     uint32_t kind = will_write(db) ? BEGIN_WRITE : db->begin_read;
     if (kind != BEGIN_WRITE && begin_locally(db)) return SQLITE_OK;
-    int64_t began = now_ms();
+    int64_t began = db->began = now_ms();
     Reply reply;
     int code;
     do { /* a server that restarts is no error */
-        if (is_connected(db) || connect_to_server(db)) code = request_lock(db, kind, began, &reply);
-        else code = fail_to_connect(db);
+        code = connect_to_server(db);
+        if (code == SQLITE_OK) code = request_lock(db, kind, began, &reply);
     } while (db->socket < 0 && code == SQLITE_IOERR_ACCESS && keep_waiting(db, began));
     if (code != SQLITE_OK) {
         disconnect(db); /* this gives up the place in the queue */
@@ -380,7 +406,7 @@ static int database_lock(sqlite3_file *file, int level) {
                  "what is in its place, and restart the server.", db->path);
         explain_file_limit(db);
         code = SQLITE_IOERR_ACCESS;
-    } else if (db->lock == SQLITE_LOCK_SHARED && !db->has_turn) {
+    } else if (db->lock == SQLITE_LOCK_SHARED && !keep_turn(db)) {
         attach(db);
         if (!is_connected(db)) return SQLITE_IOERR_ACCESS;
         code = request_lock(db, UPGRADE, now_ms(), &reply);
@@ -518,8 +544,10 @@ static const sqlite3_io_methods database_methods = {
     no_characteristics,
 };
 
-static int open_database(Database *db, const char *path) {
+static int open_database(Database *db, const char *path, int flags) {
     *db = (Database){.path = path, .socket = -1, .begin_read = BEGIN_READ};
+    db->is_read_only = flags & SQLITE_OPEN_READONLY;
+    if (is_forbidden(path)) return SQLITE_PERM;
     if (!is_intact(path)) return SQLITE_CANTOPEN;
     /* With these options SQLite takes no locks, so it would see an empty database. */
     if (sqlite3.uri_boolean(path, "immutable", 0) || sqlite3.uri_boolean(path, "nolock", 0))
@@ -567,15 +595,43 @@ static int journal_read(sqlite3_file *file, void *buffer, int size, int64_t offs
     return found < size ? SQLITE_IOERR_SHORT_READ : SQLITE_OK;
 }
 
+/* Try the folder of the database, as SQLite does, and then others that a sandbox may allow. */
+static int create_journal_file(const char *database) {
+    char state[2 * PATH_BYTES], path[3 * PATH_BYTES];
+    const char *temporary = getenv("TMPDIR");
+    find_directory(database, state);
+    strcat(state, "/state");
+    if (!temporary) temporary = "/tmp";
+    const char *places[][2] = {{database, "-"}, {state, "/"}, {temporary, "/"}};
+    for (size_t each = 0; each < sizeof places / sizeof *places; each++) {
+        snprintf(path, sizeof path, "%s%sjournal-XXXXXX", places[each][0], places[each][1]);
+        int descriptor = mkostemp(path, O_CLOEXEC);
+        if (descriptor >= 0) unlink(path);
+        if (descriptor >= 0 || (errno != EACCES && errno != EROFS && errno != EPERM))
+            return descriptor;
+    }
+    return -1;
+}
+
+/* Tell the writer why its journal has no file. With these codes SQLite undoes a half statement. */
+static int fail_to_create(Journal *journal, int error) {
+    block_forks();
+    for (Database *db = databases; db; db = db->next)
+        if (db->has_turn && !strcmp(db->path, journal->database))
+            snprintf(db->reason, REASON_BYTES,
+                     "A large transaction needs the permission and the room to create a file "
+                     "beside %.300s, or in TMPDIR: %s.", db->path, strerror(error));
+    allow_forks();
+    return error == ENOSPC || error == EDQUOT ? SQLITE_FULL : SQLITE_IOERR_ACCESS;
+}
+
 static int journal_write(sqlite3_file *file, const void *data, int size, int64_t offset) {
     Journal *journal = (Journal *)file;
     int first = bytes_before(MEMORY_BYTES, size, offset), rest = size - first;
     if (first) memcpy(journal->memory + offset, data, first);
     if (rest && journal->descriptor < 0) {
-        char directory[PATH_BYTES], path[2 * PATH_BYTES];
-        if (!find_directory(journal->database, directory)) return SQLITE_IOERR_ACCESS;
-        snprintf(path, sizeof path, "%s/state/journal-XXXXXX", directory);
-        if ((journal->descriptor = mkostemp(path, O_CLOEXEC)) >= 0) unlink(path);
+        journal->descriptor = create_journal_file(journal->database);
+        if (journal->descriptor < 0) return fail_to_create(journal, errno);
     }
     if (rest && pwrite(journal->descriptor, (char *)data + first, rest, offset + first) != rest)
         return SQLITE_FULL;
@@ -624,7 +680,7 @@ static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int
     file->methods = NULL;
     if (result) *result = flags;
     if (flags & SQLITE_OPEN_MAIN_DB && name && is_replicated(name))
-        return open_database((Database *)file, name);
+        return open_database((Database *)file, name, flags);
     if (flags & SQLITE_OPEN_MAIN_JOURNAL && (database = known_name(name, "-journal")))
         return open_journal((Journal *)file, database);
     /* Commits to a write-ahead log would stay on this machine. */

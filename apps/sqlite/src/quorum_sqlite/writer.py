@@ -188,6 +188,19 @@ class Writer:
         else:
             self._probes = 0
 
+    def sign_of_life(self, *, is_behind: bool) -> bytes | None:
+        """Return an entry if this server uses its turn, and another one may be waiting for it.
+
+        This takes no lock, and so is not delayed by the server's own work. A server that
+        `is_behind` with applying entries cannot know who waits.
+        """
+        is_wanted = is_behind or len(self.machine.state.queue) > 1
+        return self.entry(Step.ALIVE) if is_wanted and (self._turn or self._commit) else None
+
+    def entry(self, *step: object) -> bytes:
+        """Return an entry with one step that needs no turn."""
+        return cbor2.dumps([self._name, [step], self._turns])
+
     def _log_long_turn(self) -> None:
         turn, is_wanted = self._turn, self._waiting or len(self.machine.state.queue) > 1
         if turn is None or turn.is_logged or not is_wanted:
@@ -232,15 +245,15 @@ class Writer:
         return []
 
     def _holder_steps(self) -> list[list[Any]]:
-        """Pass the turn on with the last part of a commit. Until then, send signs of life."""
+        """Pass the turn on with the last part of a commit."""
         arrived, parts = self._progress_of(self._commit) if self._commit else (0, 0)
         if self._turn is None and parts - arrived <= 1:
             self._is_turn_used = True
             return [[Step.LEAVE, self._name], *([[Step.JOIN]] if self._waiting else [])]
-        return [[Step.JOIN]] if self._seconds_to_probe() <= 0 else []
+        return []
 
     def _seconds_to_probe(self) -> float:
-        """Return the time until the next probe or sign of life is due."""
+        """Return the time until the next probe is due."""
         return max(self._heard_at, self.progress_at) + self._probe_interval - monotonic()
 
     def _repair_steps(self) -> list[list[Any]]:

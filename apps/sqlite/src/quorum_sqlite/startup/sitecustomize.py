@@ -1,13 +1,9 @@
-"""Loads the extension into each Python that starts under `quorum-sqlite run`.
-
-That Python may have an environment of its own, in which `quorum_sqlite` is not installed.
-"""
+"""Loads the extension at the start, for a program that imports only pysqlite3 or sqlean."""
 
 import sys
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from runpy import run_path
 
 
 def _run_hidden_module() -> None:
@@ -19,6 +15,6 @@ def _run_hidden_module() -> None:
 
 if __name__ == "sitecustomize":
     try:
-        run_path(str(Path(__file__).parents[1] / "extension.py"))["load_extension"]()
+        import_module("sqlite3")  # the one beside this file
     finally:
         _run_hidden_module()

@@ -1,0 +1,176 @@
+"""Refuses commits before they fill the disks, so that the servers go on serving reads.
+
+A commit cannot be refused once it is in the log. So the writer's server checks first that it has
+room, and that a majority has. The others report their room in the log, whenever it has changed
+much. A minority without room delays nobody: it falls behind, and catches up when it has room.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from threading import Event
+from typing import Any, Final
+
+import cbor2
+import trio
+from attrs import evolve
+
+import quorum
+from quorum_sqlite.machine import Step
+from quorum_sqlite.pages import MEMORY_PAGES_MAX
+from quorum_sqlite.protocol import NO_MAJORITY, PAGE, NoRoom
+from quorum_sqlite.schedules import PagesAndSchedules, is_call
+from quorum_sqlite.writer import Writer, log
+
+FLOOR_BYTES: Final = 16 << 20
+"""Commits leave so much space free, besides that for the next checkpoint."""
+
+COPIES_MAX: Final = 6
+"""A server needs up to so many times the size of a commit, until its next checkpoint."""
+
+HEADER_BYTES: Final = 1 << 20
+"""The space that is assumed for a checkpoint besides its pages."""
+
+WATCH_SECONDS: Final = 0.5
+"""A server looks at its free space this often."""
+
+REPORT_RATIO: Final = 1.25
+"""It reports its room again when that has grown or shrunk by this factor."""
+
+_WAITING: Final = (
+    "The disk of this server is full, so it is behind the others. Free some space, and it goes on."
+)
+
+
+def _free_bytes(directory: Path) -> int:
+    return shutil.disk_usage(directory).free
+
+
+class PatientMachine(PagesAndSchedules):
+    """Waits for the room that committed entries need, and so does not stop its server."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_waiting = False
+        self.stopping = Event()
+        """Set this to end the wait."""
+
+    def apply(self, entries: quorum.Entries) -> list[Any]:
+        """See `StateMachine.apply`."""
+        # Counting the pages means to decode the entries twice, so do it only if room is short.
+        if _free_bytes(self.directory) < self._bytes_to_apply(self.file.RECENT_PAGES_MAX):
+            pages = sum(map(_count_pages, entries.payloads))
+            if _free_bytes(self.directory) < self._bytes_to_apply(pages):
+                with suppress(quorum.DiskFull):
+                    self.sync(entries.first - 1)  # the server cannot order this during the wait
+                self._wait_for(self._bytes_to_apply(pages))
+        return super().apply(entries)
+
+    def _bytes_to_apply(self, pages: int) -> int:
+        """Return the space for so many further pages. Those of small commits stay in memory."""
+        staged, recent = len(self._staged) + pages, len(self.file.recent)
+        is_small = staged <= MEMORY_PAGES_MAX and staged + recent < self.file.RECENT_PAGES_MAX
+        if is_small or not pages:
+            return 0
+        return self.checkpoint_bytes() + PAGE * (3 * staged + 2 * pages) + FLOOR_BYTES // 4
+
+    def checkpoint_bytes(self) -> int:
+        """Return the space that the next checkpoint needs."""
+        return PAGE * (2 * len(self.file.recent) + len(self._staged)) + HEADER_BYTES
+
+    def sync(self, index: int) -> None:
+        """See `OnDisk.sync`. Without room the checkpoint is put off, and the log is kept."""
+        if _free_bytes(self.directory) < self.checkpoint_bytes():
+            raise quorum.DiskFull(f"{self.directory} has no room for a checkpoint: free some space")
+        super().sync(index)
+
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """See `StateMachine.restore_chunks`."""
+
+        def patiently() -> Iterator[bytes]:
+            for chunk in chunks:
+                self._wait_for(2 * len(chunk))
+                yield chunk
+
+        return super().restore_chunks(patiently())
+
+    def _wait_for(self, size: int) -> None:
+        while _free_bytes(self.directory) < size:
+            if not self.is_waiting:
+                self.is_waiting = True
+                log.error("%s It needs %d MB in %s", _WAITING, 1 + size // 10**6, self.directory)
+            if self.stopping.wait(WATCH_SECONDS):
+                raise quorum.DiskFull(_WAITING)
+        self.is_waiting = False
+
+
+def _count_pages(payload: bytes) -> int:
+    steps = [] if is_call(payload) else cbor2.loads(payload)[1]
+    return sum(len(step[-1]) for step in steps if step[0] == Step.WRITE)
+
+
+class Room:
+    """Knows how many bytes each server can store before its free space is down to the floor."""
+
+    def __init__(self, machine: PatientMachine, writer: Writer, name: str) -> None:
+        self._machine, self._writer, self._name = machine, writer, name
+        self._voters: Sequence[str] = ()
+        self._had_room = True
+        self._compacted_id = b""
+        """The state for which this server has last taken a checkpoint to make room."""
+
+    def _here(self) -> int:
+        machine = self._machine
+        return max(0, _free_bytes(machine.directory) - machine.checkpoint_bytes() - FLOOR_BYTES)
+
+    def why_behind(self) -> str:
+        """Say why a transaction waits for the earlier commits."""
+        return _WAITING if self._machine.is_waiting else NO_MAJORITY
+
+    def amend(self, statistics: quorum.Statistics) -> quorum.Statistics:
+        """Let a server that waits for room count as stalled, so that it is not ready."""
+        return evolve(statistics, stalled=True) if self._machine.is_waiting else statistics
+
+    def check(self, size: int) -> None:
+        """Raise `NoRoom` unless this server and a majority can store a commit of so many bytes."""
+        needed, voters = COPIES_MAX * size, self._voters
+        rooms = self._machine.state.room | {self._name: self._here()}
+        full = [name for name in voters if rooms.get(name, needed) < needed]
+        if rooms[self._name] < needed or (full and 2 * len(full) >= len(voters)):
+            raise NoRoom(
+                f"The commit needs over {(FLOOR_BYTES + needed) // 10**6} MB of free space, and "
+                f"there is less at {', '.join(full or [self._name])}. It has changed nothing. "
+                "Free some space, or write in smaller transactions."
+            )
+
+    async def watch(self, server: quorum.Server) -> None:
+        """Look at the free space again and again, and act on it; until cancelled."""
+        try:
+            while True:
+                self._voters = server.statistics().members.voters
+                room = await trio.to_thread.run_sync(self._here, abandon_on_cancel=True)
+                if self._had_room and not room:
+                    text = "This server refuses commits until the disk of %s has more free space"
+                    log.warning(text, self._machine.directory)
+                self._had_room = room > 0
+                with suppress(quorum.ProposalError, quorum.SnapshotFailed):
+                    await self._act(server, room)
+                await trio.sleep(WATCH_SECONDS)
+        finally:
+            self._machine.stopping.set()
+
+    async def _act(self, server: quorum.Server, room: int) -> None:
+        state, has_peers = self._machine.state, len(self._voters) > 1
+        if self._machine.is_waiting and server.is_leader and has_peers:
+            await server.transfer_leadership()  # or its backlog would stop all writers
+        reported = state.room.get(self._name)
+        is_news = reported is None or max(room, reported) > REPORT_RATIO * min(room, reported)
+        if is_news and has_peers:
+            await server.propose(self._writer.entry(Step.ROOM, room))
+        if room < FLOOR_BYTES and state.id != self._compacted_id:
+            self._compacted_id = state.id
+            with trio.move_on_after(WATCH_SECONDS):
+                await server.take_snapshot(keep_tail=False)  # this frees the space of the logs
