@@ -71,6 +71,11 @@ class FrameFile:
         self._written_since_hint = 0
         self._remover: finalize[..., FrameFile] | None = None
 
+    @property
+    def unwritten(self) -> int:
+        """The number of frames that wait in memory."""
+        return len(self._unwritten)
+
     def open(self, name: str, flags: int = 0) -> None:
         """Use the file with this name."""
         self._descriptor = os.open(self.directory / name, os.O_RDWR | flags, 0o600)

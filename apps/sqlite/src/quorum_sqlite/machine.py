@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 import cbor2
 from attrs import asdict, define, field
 
-from quorum import Entries, OnDisk, StateMachine
+from quorum import DiskFull, Entries, OnDisk, StateMachine
 from quorum_sqlite.checkpoints import Checkpoints
 from quorum_sqlite.frames import Frames, PageMap
 from quorum_sqlite.pages import ZEROS, PageFile, Patches, View, patched, with_new_schema_cookie
@@ -63,6 +63,10 @@ class Step(IntEnum):
     """Supply such pages, each with the ID that `State.wanted` had for it."""
     EVICT = 5
     """Remove the first server from the queue, if `State.signs_of_life` still has this value."""
+    ALIVE = 6
+    """Change nothing. Like any step of the first server in the queue, it is a sign of life."""
+    ROOM = 7
+    """Tell the others how many bytes the sender can still store."""
 
 
 @define
@@ -87,6 +91,8 @@ class State:
     wanted: dict[int, bytes] = field(factory=dict)
     """Pages that are damaged at some server, each with the ID of a state since which it has not
     changed. So a late repair is ignored, but writes to other pages cannot hold a repair up."""
+    room: dict[str, int] = field(factory=dict)
+    """The bytes that each server can still store, roughly; see `quorum_sqlite.room`."""
     schedules: bytes = b""
     """`quorum_sqlite.schedules` fills this before the state is saved."""
 
@@ -127,9 +133,13 @@ class PageMachine(StateMachine, OnDisk):
         with self.lock:
             self._apply_all(decoded)
             self.on_change()
-        if self._is_checkpoint_due:
-            self.sync(entries.last)
+        self._sync_if_due()
         return [None] * len(entries)
+
+    def _sync_if_due(self) -> None:
+        if self._is_checkpoint_due:
+            with suppress(DiskFull):  # it stays due, and the redo log has the entries
+                self.sync(self.redo_log.index)
 
     def _add_to_redo_log(self, entries: Entries, decoded: list[Any]) -> None:
         """Make sure that a restart restores each commit that these entries may show."""
@@ -163,6 +173,8 @@ class PageMachine(StateMachine, OnDisk):
                 queue.remove(name)
             case Step.EVICT, [state.signs_of_life]:
                 del queue[:1]
+            case Step.ROOM, [size]:
+                state.room[sender] = size
             case Step.WANT, [numbers]:
                 state.wanted = dict.fromkeys(numbers, state.id) | state.wanted
             case Step.REPAIR, [pages]:
@@ -247,9 +259,7 @@ class PageMachine(StateMachine, OnDisk):
         for payloads in self.redo_log.replay():
             self._apply_all(map(cbor2.loads, payloads))
         self._is_open = True
-        if self._is_checkpoint_due:
-            with suppress(OSError):  # a server with a full disk can still be read
-                self.sync(self.redo_log.index)
+        self._sync_if_due()
         self.checkpoints.copy_in_background()
         return self.redo_log.index
 

@@ -165,6 +165,10 @@ class PageFile:
             for number, page, stored in zip(numbers, data, checksums, strict=True)
         ]
 
+    def stored_count(self) -> int:
+        """Return the size of the file in pages."""
+        return os.fstat(self._pages).st_size // PAGE
+
     def stored_checksums(self, numbers: range) -> list[bytes]:
         """Return the checksums of consecutive pages."""
         return _read(self._checksums, numbers, _CHECKSUM.size)
