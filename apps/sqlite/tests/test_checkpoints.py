@@ -152,6 +152,22 @@ def test_the_thread_waits_for_room_and_loses_nothing(tmp_path, monkeypatch, capl
     assert content(opened(tmp_path).view()) == [b"a", b"b", b""]
 
 
+def test_a_restart_needs_no_room_for_its_recent_frames(tmp_path, monkeypatch):
+    """It also frees the old ones, although an idle connection still has their file open."""
+
+    def fail(*_):
+        raise OSError(28, "No space left on device")
+
+    write(crashed := opened(tmp_path), b"", b"1", dict.fromkeys(range(600), b"a"), count=600)
+    with (tmp_path / crashed.file.changes.recent.file.name).open("rb") as idle:
+        with monkeypatch.context() as patch:
+            patch.setattr(frames, "write_all", fail)
+            machine = opened(tmp_path)
+        assert (idle.read(), content(machine.view())) == (b"", [b"a"] * 600)
+    checkpoint(machine)
+    assert content(opened(tmp_path).view()) == [b"a"] * 600
+
+
 @pytest.mark.usefixtures("by_hand")
 @pytest.mark.parametrize("seed", range(4))
 def test_views_keep_their_states_through_any_order_of_events(tmp_path, seed):

@@ -12,6 +12,7 @@ lacks. These steps make a power cut harmless at any moment:
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from threading import Condition, Event, Lock, Thread
@@ -107,7 +108,8 @@ class Checkpoints:
         sync_directory(self._directory)  # a crash may have come just after a new checkpoint
         for path in self._directory.glob("frames-*"):
             if path.name not in needed:
-                path.unlink(missing_ok=True)
+                os.truncate(path, 0)  # idle connections may still have the file open
+                path.unlink()
         return index, state, file, staged
 
     def _read(self) -> tuple[int, dict[str, Any], PageFile, Frames]:

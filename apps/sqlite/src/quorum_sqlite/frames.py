@@ -12,7 +12,7 @@ from array import array
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from ctypes import CDLL, c_int64
-from itertools import groupby
+from itertools import groupby, islice
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -66,6 +66,8 @@ class FrameFile:
 
     def __init__(self, directory: Path) -> None:
         self.directory, self.name, self.count = directory, "", 0
+        self.spills = True
+        """Without this, frames wait in memory until `flush`, however many they are."""
         self._descriptor = -1
         self._unwritten: dict[int, bytes] = {}
         self._written_since_hint = 0
@@ -96,17 +98,19 @@ class FrameFile:
 
     def write(self, frame: int, page: bytes) -> None:
         """Replace a frame, or add the frame `count`. After an `OSError` nothing has changed."""
-        if len(self._unwritten) >= MEMORY_PAGES_MAX:
+        if self.spills and self.unwritten >= MEMORY_PAGES_MAX:
             self.flush()
         self._unwritten[frame] = page
         self.count = max(self.count, frame + 1)
 
     def flush(self) -> None:
-        """Write the frames that wait in memory. After an `OSError` they are still there."""
+        """Write the frames that wait in memory. After an `OSError` the rest is still there."""
         self.create()
-        write_records(self._descriptor, self._unwritten, PAGE)
-        self._written_since_hint += len(self._unwritten)
-        self._unwritten = {}
+        while batch := dict(islice(self._unwritten.items(), MEMORY_PAGES_MAX)):
+            write_records(self._descriptor, batch, PAGE)
+            self._written_since_hint += len(batch)
+            for frame in batch:
+                del self._unwritten[frame]
         if self._written_since_hint >= MEMORY_PAGES_MAX and _sync_file_range is not None:
             # The disk begins to write them now, because readers may have to wait for the sync.
             _sync_file_range(self._descriptor, c_int64(0), c_int64(0), _SYNC_FILE_RANGE_WRITE)

@@ -96,6 +96,12 @@ class Changes(NamedTuple):
         return None
 
 
+def _without_recent(closed: tuple[Frames, ...], directory: Path) -> Changes:
+    recent = Frames(directory)
+    recent.file.spills = False  # so a server can repeat its redo log although the disk is full
+    return Changes(closed, recent, 0)
+
+
 class PageFile:
     """The database file, and the frames that it lacks. Use it under the lock of the machine.
 
@@ -106,7 +112,7 @@ class PageFile:
     def __init__(self, path: Path, closed: tuple[Frames, ...] = ()) -> None:
         self.path = path
         self._pages, self._checksums = self._open(path), self._open(path.with_suffix(".checksums"))
-        self.changes = Changes(closed, Frames(path.parent), 0)
+        self.changes = _without_recent(closed, path.parent)
         """Those of the present state."""
         self.views: WeakSet[View] = WeakSet()
         self.damaged: set[int] = set()
@@ -132,7 +138,7 @@ class PageFile:
         for number, page in pages:
             recent.add(number, page)
             (self.damaged.add if page == DAMAGED else self.damaged.discard)(number)
-        with suppress(OSError):  # on a full disk, some of them can wait in memory
+        with suppress(OSError):  # on a full disk, they wait in memory
             recent.file.flush()
         self.changes = Changes(closed, recent, len(recent))
 
@@ -140,7 +146,7 @@ class PageFile:
         """Begin a new file for recent frames. The file of a large commit comes before that one."""
         closed, recent, length = self.changes
         closed += (recent, *large_commit) if length else large_commit
-        self.changes = Changes(closed, Frames(self.path.parent), 0)
+        self.changes = _without_recent(closed, self.path.parent)
         for number in list(self.damaged):
             self.read(number)  # the commit may have replaced it
 

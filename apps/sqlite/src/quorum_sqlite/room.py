@@ -31,8 +31,8 @@ FLOOR_BYTES: Final = 16 << 20
 LOG_BYTES_MAX: Final = 48 << 20
 """The logs grow by no more than this during a commit, because checkpoints shorten them."""
 
-SYNC_BYTES: Final = 2 << 20
-"""The space that is assumed for a sync: for the state, and for the frames that wait in memory."""
+HEADER_BYTES: Final = 1 << 20
+"""The space that is assumed for a checkpoint besides its pages."""
 
 WATCH_SECONDS: Final = 0.5
 """A server looks at its free space this often."""
@@ -71,21 +71,27 @@ class PatientMachine(PagesAndSchedules):
 
     def _bytes_to_apply(self, pages: int) -> int:
         """Return the space for so many further pages. Those of small commits stay in memory."""
-        fits = (
-            len(self._staged) + pages + self.file.changes.recent.file.unwritten <= MEMORY_PAGES_MAX
-        )
-        if not pages or (fits and not self.redo_log.has_skipped):
+        staged, recent = len(self._staged) + pages, self.file.changes.length
+        is_small = staged <= MEMORY_PAGES_MAX and staged + recent < RECENT_FRAMES_MAX
+        if not pages or (is_small and not self.redo_log.has_skipped):
             return 0
         return self.checkpoint_bytes() + 3 * pages * PAGE + FLOOR_BYTES // 4
 
     def checkpoint_bytes(self) -> int:
         """Return the space that is needed until all frames are in the database file."""
         growth = max(0, self.state.count - self.file.stored_count())
-        return PAGE * (growth + len(self._staged)) + SYNC_BYTES
+        return self._sync_bytes() + PAGE * (growth + len(self._staged))
+
+    def _sync_bytes(self) -> int:
+        changes = self.file.changes
+        waiting = sum(
+            each.file.unwritten for each in (*changes.closed, changes.recent, self._staged)
+        )
+        return PAGE * waiting + HEADER_BYTES
 
     def sync(self, index: int) -> None:
         """See `OnDisk.sync`. Without room the checkpoint is put off, and the log is kept."""
-        if _free_bytes(self.directory) < SYNC_BYTES:
+        if _free_bytes(self.directory) < self._sync_bytes():
             raise quorum.DiskFull(f"{self.directory} has no room for a checkpoint: free some space")
         super().sync(index)
 
