@@ -199,6 +199,7 @@ class PageMachine(StateMachine, OnDisk):
             return
         if part == 0:
             self._replace_staged(self.own_writes.pop(id, None))
+            self._staged.file.spills = parts > SMALL_PARTS_MAX
         for number, patches in changes.items():
             self._staged.add(number, patched(self.page(number), patches))
         state.staged_id, state.staged_parts = id, part + 1
