@@ -139,7 +139,7 @@ def test_a_directory_and_a_backup_of_0_5_keep_their_data(tmp_path, source):
         for member in archive:
             if member.name.startswith(source):
                 (top / member.name).parent.mkdir(parents=True, exist_ok=True)
-                (top / member.name).write_bytes(archive.extractfile(member).read())  # type: ignore[union-attr]
+                (top / member.name).write_bytes(archive.extractfile(member).read())
     if source == "backup":
         place = str(top / "data"), "--name=ann", "--cluster=sqlite"
         assert quorum_command(["backup", "restore", str(top / "backup"), *place]) == 0

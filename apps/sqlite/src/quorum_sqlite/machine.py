@@ -110,6 +110,8 @@ class PageMachine(StateMachine, OnDisk):
         self.own_writes: WeakValueDictionary[bytes, PageMap] = WeakValueDictionary()
         """The pages of this server's commit, by its ID. They need not be written a second time."""
         self._digests = Digests(self.lock)
+        self._staged: Frames
+        """The pages of the write whose first parts have arrived."""
         self._is_open = self._is_checkpoint_due = False
 
     def view(self) -> View:
