@@ -314,7 +314,7 @@ def test_a_damaged_page_is_repaired_from_another_server(tmp_path):
 
 def test_a_full_disk_loses_nothing(tmp_path):
     """The free space does not show it, as with a quota. So a server stops, and catches up later."""
-    large = "INSERT INTO t VALUES (zeroblob(2000000))"
+    large = "INSERT INTO t VALUES (zeroblob(6000000))"
     with Cluster(tmp_path, faults="full_disk") as cluster:
         db = cluster.connect("ann")
         db.execute("CREATE TABLE t (a)")
@@ -329,7 +329,7 @@ def test_a_full_disk_loses_nothing(tmp_path):
         full.unlink()
         cluster.start("ann")
 
-        assert db.execute("SELECT length(a) FROM t").fetchall() == [(5,), (2_000_000,)]
+        assert db.execute("SELECT length(a) FROM t").fetchall() == [(5,), (6_000_000,)]
         cluster.assert_equal()
 
 
