@@ -133,6 +133,15 @@ def test_files_of_frames_do_not_pile_up_behind_a_slow_thread(tmp_path, monkeypat
     assert content(opened(tmp_path).view()) == [b"x"] * 10
 
 
+@pytest.mark.usefixtures("by_hand")
+def test_the_database_file_grows_only_by_the_pages_that_were_copied(tmp_path):
+    """A server tells from its size how much room the waiting frames still need."""
+    write(machine := opened(tmp_path), b"", b"1", {0: b"a"})
+    write_in_parts(machine, b"2", 10, size=10)
+    machine.checkpoints._copy_oldest()
+    assert machine.file.stored_count() == 3
+
+
 def test_the_thread_waits_for_room_and_loses_nothing(tmp_path, monkeypatch, caplog):
     """Reads and commits go on meanwhile."""
 

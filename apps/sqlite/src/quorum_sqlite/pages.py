@@ -194,7 +194,7 @@ class PageFile:
         write_records(self._checksums, checksums, _CHECKSUM.size)
 
     def write_durably(self, pages: Iterator[tuple[int, bytes]], count: int) -> None:
-        """Write any number of pages, cut the files to `count` pages, and sync them."""
+        """Write any number of pages, cut off those beyond `count`, and sync them."""
         written = 0
         while batch := dict(islice(pages, PAGES_MAX)):
             self._write(batch)
@@ -202,7 +202,8 @@ class PageFile:
             if written % UNSYNCED_PAGES_MAX == 0:
                 sync_file(self._pages)
         for descriptor, size in ((self._pages, PAGE), (self._checksums, _CHECKSUM.size)):
-            os.ftruncate(descriptor, count * size)
+            if os.fstat(descriptor).st_size > count * size:
+                os.ftruncate(descriptor, count * size)
             sync_file(descriptor)
 
     def forget(self, copied: Frames) -> None:
