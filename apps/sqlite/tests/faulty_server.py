@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import shutil
 import sys
 import time
 from collections import defaultdict, deque
@@ -12,7 +13,7 @@ from threading import Event
 
 from quorum.core import lease
 from quorum.storage.disk import _RealFile
-from quorum_sqlite import cli, machine, pages, server, session, shared
+from quorum_sqlite import cli, frames, machine, pages, server, session, shared
 from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.writer import Writer
 
@@ -29,6 +30,26 @@ def short_waits() -> None:
     patch(session, "COMMIT_SECONDS_MAX", 2)
 
 
+def short_work() -> None:
+    patch(server, "WORK_SECONDS_MAX", 1)
+
+
+def patient_work() -> None:
+    patch(server, "WORK_SECONDS_MAX", 120)
+
+
+def late_confirmations() -> None:
+    """Take the turn back at once, as if each connection were paused after it has got it."""
+    begin = session.Session._begin
+
+    def begin_and_take_back(self, kind):
+        time.sleep(session.GUESS_SECONDS)
+        begin(self, kind)
+        self._end_turn()
+
+    patch(session.Session, "_begin", begin_and_take_back)
+
+
 def patient_stop() -> None:
     patch(server, "FINISH_SECONDS_MAX", 120)
 
@@ -38,8 +59,22 @@ def few_files() -> None:
 
 
 def frequent_checkpoints() -> None:
-    patch(pages.PageFile, "RECENT_PAGES_MAX", 40)
-    patch(shared, "FRAMES_MAX", 300)
+    patch(machine, "RECENT_FRAMES_MAX", 50)
+    patch(machine, "SMALL_PAGES_MAX", 300)
+    patch(machine, "SMALL_PARTS_MAX", 2)
+    patch(shared, "FRAMES_MAX", 200)
+
+
+def stalled_checkpoints() -> None:
+    """While the file `no-copy` is beside the directory, no frame is copied to the database file."""
+    write = pages.PageFile.write_durably
+
+    def wait_and_write(file, changed, count):
+        while is_switched_on("no-copy"):
+            time.sleep(0.01)
+        write(file, changed, count)
+
+    patch(pages.PageFile, "write_durably", wait_and_write)
 
 
 def stalled_apply() -> None:
@@ -73,18 +108,18 @@ def late_entries() -> None:
 
 def power_cuts() -> None:
     """Once the file `power-cut` is beside the directory, lose the next writes before their sync."""
-    write = pages.PageFile.write
-    patch(pages.PageFile, "RECENT_PAGES_MAX", 3)
+    write = pages.PageFile.write_durably
+    patch(machine, "RECENT_FRAMES_MAX", 3)
 
     def tear(file, changed, count):
         switch = file.path.parents[2] / "power-cut"
-        if not switch.exists():
+        if not switch.exists() or file.path.name == "incoming":
             return write(file, changed, count)
         switch.unlink()
         write(file, ((number, os.urandom(len(page))) for number, page in changed), count)
         return os._exit(9)
 
-    patch(pages.PageFile, "write", tear)
+    patch(pages.PageFile, "write_durably", tear)
 
 
 def volatile_log() -> None:
@@ -102,15 +137,25 @@ def volatile_log() -> None:
 
 def full_disk() -> None:
     """While the file `full` is beside the directory, no page can be written to any file."""
-    write_all = pages.write_all
+    write_all = frames.write_all
 
     def fail(descriptor, data, offset):
         if is_switched_on("full"):
             raise OSError(28, "No space left on device")
         write_all(descriptor, data, offset)
 
-    patch(pages, "write_all", fail)
+    patch(frames, "write_all", fail)
     patch(shared, "write_all", fail)
+
+
+def little_room() -> None:
+    """While the file `tight` is beside the directory, the disk seems to have 25 MB free."""
+    usage = shutil.disk_usage
+
+    def tight_usage(path):
+        return usage(path)._replace(free=25_000_000) if is_switched_on("tight") else usage(path)
+
+    patch(shutil, "disk_usage", tight_usage)
 
 
 # Broken rules, which the tests must detect.

@@ -7,8 +7,9 @@ import pytest
 
 from apps.sqlite.tests.test_machine import apply_entry, opened
 from quorum_sqlite import writer as writer_module
+from quorum_sqlite.frames import PageMap
 from quorum_sqlite.machine import PageMachine, Step
-from quorum_sqlite.pages import ZEROS, PageMap
+from quorum_sqlite.pages import ZEROS
 from quorum_sqlite.protocol import TurnLost
 from quorum_sqlite.writer import KEEP_TURN_AFTER, PART_PAGES_MAX, PROBES_MAX, Commit, Turn, Writer
 
@@ -33,6 +34,8 @@ class Pair:
         for _ in range(seconds):
             self.now += 1
             for writer in writers:
+                if entry := writer.sign_of_life(is_behind=False):
+                    self.deliver(entry)
                 if entry := writer.next_entry():
                     self.deliver(entry)
                     writer.proposed(is_committed=True)
@@ -82,6 +85,22 @@ def test_a_silent_server_loses_its_turn(pair):
     assert pair.waiter.granted.is_set()
     with pytest.raises(TurnLost):
         commit(pair.ann, pair.holder)
+
+
+def test_a_late_sign_of_life_does_not_put_its_server_back_into_the_queue(pair):
+    """A server that is behind sends them for a turn that it has already passed on."""
+    commit(pair.ann, pair.holder)
+    late = pair.ann.sign_of_life(is_behind=True)
+    pair.run(1, pair.ann)
+    pair.deliver(late)
+    assert pair.bob.machine.state.queue == ["bob"]
+
+
+def test_a_lone_writer_sends_signs_of_life_only_while_it_cannot_know_who_waits(pair):
+    """So a transaction that is left open does not wear the disks."""
+    pair.bob.end_turn(pair.waiter)
+    pair.deliver(pair.ann.entry(Step.LEAVE, "bob"))
+    assert [bool(pair.ann.sign_of_life(is_behind=it)) for it in (False, True)] == [False, True]
 
 
 def test_an_election_does_not_count_as_silence(pair):

@@ -14,7 +14,7 @@ from functools import partial
 from logging import WARNING
 from pathlib import Path
 from traceback import TracebackException
-from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from typing import Any, BinaryIO, Final, Protocol, TypeAlias, runtime_checkable
 
 from attrs import field, frozen
 
@@ -212,16 +212,19 @@ class OnDisk(Protocol):
     def sync(self, index: Index) -> None:
         """Store this index, and make the whole state durable. An error stops the server.
 
+        Only after `DiskFull` it goes on, and calls this again later: raise it if that is safe.
         This is also called after `migrate` and `after_recovery`. Commit their changes only here,
         together with the index, so that they are not repeated after a crash.
         """
 
     @abstractmethod
-    def export(self) -> Callable[[Path], None]:
-        """Return a function that writes the present state to a new file, for `restore`.
+    def export(self) -> BinaryIO | Callable[[Path], None]:
+        """Return the present state for `restore`, as a file object that can `seek` and `read`.
 
-        That function is called in another thread while `apply` continues, and must not see its
-        changes. This happens only for a backup, or for a server that the log cannot catch up.
+        It is read in other threads while `apply` continues, must not see its changes, and is closed
+        afterwards. This happens only for a backup, or for a server that the log cannot catch up.
+        A machine that must first copy its state returns a function that writes it to a new file.
+        That needs free space, and must end within the timeout of a client that takes a backup.
         """
 
     @abstractmethod

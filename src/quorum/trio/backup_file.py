@@ -18,6 +18,7 @@ from quorum.storage.backup_target import choose_target, is_of_registry, raise_if
 from quorum.storage.disk import Disk, RealDisk, Source
 from quorum.storage.snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
 from quorumkit.durable_files import unfinished_path
+from quorumkit.progress import note_progress
 
 T = TypeVar("T")
 
@@ -46,6 +47,7 @@ async def write_backup(
     draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
     try:
         for offset in range(0, snapshot.size, CHUNK_BYTES):
+            note_progress("saving the backup", offset, snapshot.size)
             await run(partial(draft.write, await snapshot.read(offset, CHUNK_BYTES)))
         await run(partial(draft.save, target.name))
     finally:
@@ -67,6 +69,7 @@ def check_backup(name: str, source: Source) -> tuple[SnapshotMark, Iterator[byte
     if is_of_registry(source):
         raise StorageError(f"{name} {OLD_REGISTRY}")
     check_snapshot_format(name, source)
+    note_progress("checking the backup")
     try:
         backup = check_snapshot(source)
     except ValueError as error:
@@ -75,4 +78,10 @@ def check_backup(name: str, source: Source) -> tuple[SnapshotMark, Iterator[byte
     state_at = wrapped_offset(data.read(0, CHUNK_BYTES))
     if state_at < data.size and data.read(state_at, len(_OLD_STORE)) == _OLD_STORE:
         raise StorageError(f"{name} {OLD_REGISTRY}")
-    return backup.mark, (data.read(at, CHUNK_BYTES) for at in range(0, data.size, CHUNK_BYTES))
+    return backup.mark, _chunks_of(data)
+
+
+def _chunks_of(data: SnapshotFile) -> Iterator[bytes]:
+    for offset in range(0, data.size, CHUNK_BYTES):
+        note_progress("restoring the backup", offset, data.size)
+        yield data.read(offset, CHUNK_BYTES)

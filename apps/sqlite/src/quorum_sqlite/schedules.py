@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from io import BytesIO
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import cbor2
 from attrs import evolve
@@ -57,7 +57,7 @@ class PagesAndSchedules(PageMachine):
         """Turn each call into a step, so that it is applied and saved in order with the others."""
         payloads = list(entries.payloads)
         for place, payload in enumerate(payloads):
-            if _is_call(payload):
+            if is_call(payload):
                 entry = entries.terms[place], entries.stamps[place], entries.kinds[place], payload
                 payloads[place] = cbor2.dumps(["", [[CALL, entries.first + place, *entry]]])
         self._results.clear()
@@ -82,16 +82,16 @@ class PagesAndSchedules(PageMachine):
         self.state.schedules = self._saved()
         super().sync(index)
 
-    def snapshot(self) -> Iterator[bytes]:
-        """See `StateMachine.snapshot`."""
+    def export(self) -> BinaryIO:
+        """See `OnDisk.export`."""
         self.state.schedules = self._saved()
-        return super().snapshot()
+        return super().export()
 
     def state_digest(self) -> Iterator[bytes]:
-        """Like `snapshot`, with the schedules in the form that all releases write alike."""
+        """Include the schedules in the form that all releases write alike."""
         is_comparable = self.schedules.has_common_digest
         self.state.schedules = self.schedules.state_digest() if is_comparable else b""
-        return super().snapshot()
+        return super().state_digest()
 
     def _saved(self) -> bytes:
         data = self._sessions.snapshot()
@@ -99,7 +99,7 @@ class PagesAndSchedules(PageMachine):
         return b"" if data == self._empty else data
 
 
-def _is_call(payload: bytes) -> bool:
+def is_call(payload: bytes) -> bool:
     """A call is in a session, or has a dict of arguments where other entries have their steps.
 
     Both follow a name in a short list. Only that name is decoded, because steps can be large.

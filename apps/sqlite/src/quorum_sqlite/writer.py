@@ -22,8 +22,9 @@ from typing import Any, Final
 import cbor2
 from attrs import define, field
 
+from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.machine import PageMachine, Step
-from quorum_sqlite.pages import DAMAGED, PageMap, View, differences
+from quorum_sqlite.pages import View, differences
 from quorum_sqlite.protocol import NO_MAJORITY, PAGES_MAX, TurnLost
 
 PART_PAGES_MAX: Final = 128
@@ -134,6 +135,7 @@ class Writer:
             self._commits_in_a_row = self._commits_in_a_row + 1 if follows_own else 1
             gives_turn_back = not self._waiting and self._commits_in_a_row < KEEP_TURN_AFTER
             self._commit = commit = Commit(view.state_id, pages, numbers, count, gives_turn_back)
+            self.machine.own_writes[commit.id] = pages
             self.end_turn(turn)
             return commit
 
@@ -188,6 +190,19 @@ class Writer:
         else:
             self._probes = 0
 
+    def sign_of_life(self, *, is_behind: bool) -> bytes | None:
+        """Return an entry if this server uses its turn, and another one may be waiting for it.
+
+        This takes no lock, and so is not delayed by the server's own work. A server that
+        `is_behind` with applying entries cannot know who waits.
+        """
+        is_wanted = is_behind or len(self.machine.state.queue) > 1
+        return self.entry(Step.ALIVE) if is_wanted and (self._turn or self._commit) else None
+
+    def entry(self, *step: object) -> bytes:
+        """Return an entry with one step that needs no turn."""
+        return cbor2.dumps([self._name, [step], self._turns])
+
     def _log_long_turn(self) -> None:
         turn, is_wanted = self._turn, self._waiting or len(self.machine.state.queue) > 1
         if turn is None or turn.is_logged or not is_wanted:
@@ -232,15 +247,15 @@ class Writer:
         return []
 
     def _holder_steps(self) -> list[list[Any]]:
-        """Pass the turn on with the last part of a commit. Until then, send signs of life."""
+        """Pass the turn on with the last part of a commit."""
         arrived, parts = self._progress_of(self._commit) if self._commit else (0, 0)
         if self._turn is None and parts - arrived <= 1:
             self._is_turn_used = True
             return [[Step.LEAVE, self._name], *([[Step.JOIN]] if self._waiting else [])]
-        return [[Step.JOIN]] if self._seconds_to_probe() <= 0 else []
+        return []
 
     def _seconds_to_probe(self) -> float:
-        """Return the time until the next probe or sign of life is due."""
+        """Return the time until the next probe is due."""
         return max(self._heard_at, self.progress_at) + self._probe_interval - monotonic()
 
     def _repair_steps(self) -> list[list[Any]]:
