@@ -110,7 +110,10 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
 
     @property
     def age(self) -> float:
-        """Seconds since `view` was last known to be current; `inf` before the first answer."""
+        """Seconds since `view` was last known to be current; `inf` before the first answer.
+
+        It may be a few seconds too low, until the agent has noticed that its server is silent.
+        """
         return trio.current_time() - self._contact
 
     def __aiter__(self) -> Self:

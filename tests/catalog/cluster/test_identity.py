@@ -77,6 +77,8 @@ async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, 
 
         with pytest.raises(Unavailable):
             await client.put("key", b"ours")
+        with pytest.raises(Unavailable):
+            await client.members()
     assert await other.get("key") is None
 
 
