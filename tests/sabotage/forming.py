@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import pytest
-from attrs import evolve, frozen
+from attrs import evolve
 
 from catalog.cluster import autopilot, bootstrap_task
 from catalog.cluster.autopilot_task import Autopilot
@@ -12,42 +11,11 @@ from catalog.cluster.membership import Membership
 from catalog.cluster.status import AgentStatus
 from catalog.port.identity import ClusterIdentity
 from rumor.wire.codec import Wire
-from tests.sabotage import api
-from tests.sabotage.rows import Named, Row, Verdict, broken
-from tests.simulation.platform.run import run
-from tests.simulation.platform.steps import STEPS
+from tests.sabotage.rows import Named, broken
 
 IDENTITY = "tests/catalog/cluster/test_identity.py::"
 FORMING = "tests/catalog/cluster/test_forming.py::"
 FOLLOWS = IDENTITY + "test_a_client_does_not_follow_an_address_into_another_cluster"
-RUNS_MAX = 30
-"""The limit on runs per row. Rows need about three, but draws change with the simulation."""
-
-
-@frozen
-class Step:
-    """Runs the seeds of the platform's simulation that begin with one step."""
-
-    name: str
-    promise: str
-    """The guarantee that depends on the rule."""
-
-    def watch(self, row: Row) -> Verdict:
-        """See `Watcher.watch`."""
-        first = [step.__name__ for step in STEPS].index(self.name)
-        with pytest.MonkeyPatch.context() as patch:
-            row.break_rule(patch)
-            for count in range(RUNS_MAX):
-                if violation := run(first + count * len(STEPS)).violation:
-                    caught = violation.promise == self.promise
-                    return Verdict(f"platform simulation: {violation.promise}", caught, count + 1)
-        return Verdict(f"platform simulation: {self.promise}", caught=False, seeds=RUNS_MAX)
-
-
-@broken(Step("upgrade", "Exactly once"))
-def platform_repetition_applied(patch):
-    """A registry's command that is sent again after a change of the leader is applied again."""
-    api.api_repetition_applied.break_rule(patch)
 
 
 @broken(Named(FOLLOWS))

@@ -21,7 +21,8 @@ from catalog.cluster import leader_task
 from catalog.node import reconcile
 from catalog.node.local import anti_entropy
 from catalog.node.local.anti_entropy import AntiEntropy
-from catalog.registry import indexes
+from catalog.node.local.sync_interval import SyncInterval
+from catalog.registry import calls
 from catalog.registry.keys.part import Keys
 from catalog.registry.services import tables
 from catalog.registry.services.part import Services
@@ -134,7 +135,7 @@ def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
 @broken(named("registry/test_transactions.py::test_nothing_remains_of_a_transaction_that_fails"))
 def failed_transaction_not_undone(patch: pytest.MonkeyPatch) -> None:
     """A transaction reports the refusal of a step, and keeps the effects of the others."""
-    patch.setattr(Transactions, "_apply", lambda _, steps: _attempt(steps, indexes.now().index))
+    patch.setattr(Transactions, "_apply", lambda _, steps: _attempt(steps, calls.now().index))
 
 
 @broken(named("servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]"))
@@ -152,7 +153,7 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("Replica"))
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     """A server applies an entry by the time at which this server happens to apply it."""
-    now = indexes.now
+    now = calls.now
     patch.setattr("catalog.registry.timers.now", lambda: evolve(now(), time=trio.current_time()))
 
 
@@ -238,7 +239,7 @@ def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
     """The index of a service falls when its last instance goes, so its readers keep waiting."""
 
     def forget(topic: str) -> None:
-        indexes.registry().indexes.changed.pop(topic)
+        calls.registry().indexes.changed.pop(topic)
 
     patch.setattr(tables, "note_end", forget)
 
@@ -303,7 +304,7 @@ def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
 @broken(named(f"{ANTI_ENTROPY}tampering_is_repaired"))
 def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
     """The agent compares its registrations with the catalog only at its start."""
-    patch.setattr(anti_entropy.SyncInterval, "next_full", lambda _: 1e9)
+    patch.setattr(SyncInterval, "next_full", lambda _: 1e9)
     patch.setattr(anti_entropy, "RETURN_SECONDS", 0.0)
 
 
