@@ -15,6 +15,7 @@ SCHEMA = """
     CREATE INDEX av ON a (length(v));
     CREATE TABLE b (a REFERENCES a ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED, v);
     CREATE VIRTUAL TABLE f USING fts5(text);
+    CREATE VIRTUAL TABLE words USING fts5vocab(f, instance);
     CREATE VIRTUAL TABLE r USING rtree(id, x0, x1);
 """
 
@@ -60,6 +61,21 @@ def outcome(db: sqlite3.Connection, sql: str) -> object:
         return repr(error)
 
 
+def content(db: sqlite3.Connection) -> dict[str, list[str]]:
+    """Return all rows, but the entries of the full-text index in place of its segments.
+
+    How FTS5 divides its index into segments depends on the statements that a connection has in its
+    cache. So it also differs between one connection and several on a plain file.
+    """
+    rows = rows_of(db)
+    del rows["f_data"], rows["f_idx"]
+    rows["words"] = sorted(map(repr, db.execute("SELECT * FROM words")))
+    if "sqlite_stat1" in rows:
+        others = db.execute("SELECT * FROM sqlite_stat1 WHERE tbl NOT IN ('f_data', 'f_idx')")
+        rows["sqlite_stat1"] = sorted(map(repr, others))
+    return rows
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("auto_vacuum", ["NONE", "FULL", "INCREMENTAL"])
 def test_statements_behave_as_on_a_plain_file(cluster, tmp_path, run_seed, auto_vacuum):
@@ -82,5 +98,5 @@ def test_statements_behave_as_on_a_plain_file(cluster, tmp_path, run_seed, auto_
             for sql in statements:
                 assert outcome(db, sql) == outcome(plain, sql), (sql, statements)
 
-        assert all(rows_of(db) == rows_of(plain) for db in replicated)
+        assert all(content(db) == content(plain) for db in replicated)
     cluster.assert_equal()
