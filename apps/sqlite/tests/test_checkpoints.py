@@ -8,10 +8,19 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 
+import cbor2
 import pytest
 
 from apps.sqlite.tests.cluster import wait_until
-from apps.sqlite.tests.test_machine import INDEXES, apply, checkpoint, content, opened, write
+from apps.sqlite.tests.test_machine import (
+    INDEXES,
+    apply,
+    apply_entry,
+    checkpoint,
+    content,
+    opened,
+    write,
+)
 from quorum import StorageError
 from quorum_sqlite import checkpoints, frames, pages, snapshots
 from quorum_sqlite import machine as machine_module
@@ -363,6 +372,21 @@ def test_each_missing_sync_is_detected(tmp_path, monkeypatch, module, sync):
     monkeypatch.setattr(PowerCuts, "__init__", create_without_sync)
     with pytest.raises((AssertionError, StorageError)):
         cut_power_everywhere(tmp_path, monkeypatch)
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_copying_after_a_restart_keeps_the_state_of_the_checkpoint(tmp_path):
+    """With a later queue in the checkpoint, the next start would drop a commit as out of turn."""
+    write_in_parts(opened(tmp_path), b"1", 10)
+    machine = opened(tmp_path)
+    apply(machine, Step.JOIN)
+    step = [Step.WRITE, b"1", b"2", 10, 0, 1, {0: [(0, b"2")]}]
+    apply_entry(machine, cbor2.dumps(["ann", [step], machine.state.turns]))
+    copy(machine)
+
+    restarted = opened(tmp_path)
+    assert content(restarted.view()) == [b"2"] + [b"1"] * 9
+    assert restarted.state == machine.state
 
 
 @pytest.mark.usefixtures("by_hand")

@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterator
+from copy import deepcopy
 from pathlib import Path
 from threading import Condition, Event, Lock, Thread
 from typing import Any, Final
@@ -103,7 +104,8 @@ class Checkpoints:
             index, state, file, staged = self._read()
         except ValueError as error:
             raise StorageError(f"{error}. {how_to_rejoin(self._directory.parent)}") from None
-        self._saved = _checkpoint_of(index, state, file, staged)
+        # The machine changes the lists in its state, and the thread saves this one again.
+        self._saved = _checkpoint_of(index, deepcopy(state), file, staged)
         needed = {staged.file.name, *(each.file.name for each in file.changes.closed)}
         sync_directory(self._directory)  # a crash may have come just after a new checkpoint
         for path in self._directory.glob("frames-*"):
