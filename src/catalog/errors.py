@@ -14,7 +14,7 @@
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
     ├── SessionLost     a session or lock that ended before its block
-    ├── RowLost         a row of `Registry.keep` that may have ended before its block
+    ├── RowLost         a row of `Catalog.keep` that may have ended before its block
     ├── ConfigError     an invalid setting; nothing was started
     ├── StartError      the agent could not start: port in use, wrong directory, no address answers
     ├── AgentFailed     the agent had to stop: its disk failed, or there is a bug
@@ -95,7 +95,7 @@ class SessionLost(CatalogError):
 
 
 class RowLost(CatalogError):
-    """The row of a `Registry.keep` block was removed, or could not be renewed in time.
+    """The row of a `Catalog.keep` block was removed, or could not be renewed in time.
 
     An exclusive block is cancelled, because another process may get the row: stop the work that
     depends on it, and enter a new block. Any other block goes on, and writes the row again.

@@ -1,4 +1,4 @@
-"""Validators and converters for the fields of requests, commands and rows, with their limits.
+"""Validators and converters for the fields of arguments and rows, with their limits.
 
 Each error names the field, its value and what is allowed.
 """
@@ -136,6 +136,7 @@ def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, o
     for key, text in value.items():
         if not isinstance(key, str) or not isinstance(text, str):
             raise TypeError(f"{where} must map str to str, not {key!r} to {text!r}")
+        check_text(self, attribute, key + text)
         if not 0 < len(key) <= META_KEY_CHARS_MAX or len(text) > META_VALUE_CHARS_MAX:
             raise ValueError(
                 f"{where}[{key[:40]!r}]: keys have 1 to {META_KEY_CHARS_MAX} characters, values "

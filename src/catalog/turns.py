@@ -22,13 +22,10 @@ class Turns:
         self._left = TURNS_PER_ROUND
         self._waiting = trio.lowlevel.ParkingLot()
 
-    async def take(self, *, shield: bool) -> None:
+    async def take(self) -> None:
         """See `take_turn`."""
         if self._left:
             self._use(1)
-        elif shield:
-            with trio.CancelScope(shield=True):
-                await self._waiting.park()
         else:
             await self._waiting.park()
 
@@ -60,10 +57,10 @@ def current_turns() -> Turns:
         return turns
 
 
-async def take_turn(*, shield: bool = False) -> None:
+async def take_turn() -> None:
     """Wait until the event loop has room for a step of work for a client: a millisecond or less.
 
     Call this after each wait that may end for many tasks at once. It returns at once while there is
-    room, so it is not a trio checkpoint. With `shield`, a timeout does not end the wait.
+    room, so it is not a trio checkpoint.
     """
-    await current_turns().take(shield=shield)
+    await current_turns().take()

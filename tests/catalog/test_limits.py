@@ -9,8 +9,8 @@ import pytest
 
 from catalog.limits import clip
 from catalog.registry.keys.values import VALUE_BYTES_MAX
-from catalog.registry.services.checks import HttpCheck, TcpCheck, TtlCheck
-from catalog.registry.services.values import Node, Service
+from catalog.registry.services.checks import HttpCheck, ScriptCheck, TcpCheck, TtlCheck
+from catalog.registry.services.values import Node, Service, ServiceAddress
 from catalog.registry.steps import PutKey
 
 REFUSED: list[tuple[Callable[[], Any], str]] = [
@@ -31,6 +31,10 @@ REFUSED: list[tuple[Callable[[], Any], str]] = [
     (lambda: Service("web", meta={str(n): "" for n in range(65)}), "65 pairs"),
     (lambda: Service("web", checks=[TtlCheck(1)] * 65), "65 checks, at most 64"),
     (lambda: Service("web", checks=[TtlCheck(1, id="c")] * 2), "one id"),
+    (lambda: Service("web", meta={"k": "\ud800"}), "Service.meta must be valid Unicode"),
+    (lambda: Service("web", meta={"\ud800": "v"}), "Service.meta must be valid Unicode"),
+    (lambda: Service("web", tagged_addresses={"\ud800": ServiceAddress("a")}), "valid Unicode"),
+    (lambda: ScriptCheck(["\ud800"]), "ScriptCheck.args must be valid Unicode"),
     (lambda: Node("n1", "::"), "listen on"),
     (lambda: TtlCheck(0), "TtlCheck.ttl must be 0.01 seconds"),
     (lambda: TtlCheck(float("nan")), "finite"),

@@ -202,8 +202,8 @@ class KeptRow(Generic[Row]):
     async def _wait_for_end_of(self, rival: str) -> None:
         """Wait without writing, so that the log does not fill."""
         with suppress(Unavailable):
-            async for hold in self._servers().watch(Holders.find, rival):
-                if hold is None:
+            async for exists in self._servers().watch(Holders.exists, rival):
+                if not exists:
                     return
 
     async def _end(self, nursery: trio.Nursery, *, patience: float) -> None:

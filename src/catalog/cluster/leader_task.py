@@ -34,7 +34,6 @@ async def repeat_while_leading(
     work: Callable[[], Awaitable[float]],
     *,
     wait_change: Callable[[], Awaitable[None]],
-    collect: float = 0.0,
 ) -> None:
     """Repeat some work while this server leads, until cancelled.
 
@@ -45,7 +44,6 @@ async def repeat_while_leading(
         server: the Raft server.
         work: returns the seconds until it is due again. After an error it is repeated.
         wait_change: waits for a change that makes the work due.
-        collect: seconds to wait for further changes after the first one.
 
     """
     with suppress(Stopped):
@@ -54,7 +52,7 @@ async def repeat_while_leading(
             async with background_tasks() as nursery:
                 term = _term_as_leader(seen)
                 if term is not None:
-                    nursery.start_soon(_repeat, server, work, wait_change, collect)
+                    nursery.start_soon(_repeat, server, work, wait_change)
                 while _term_as_leader(seen) == term:
                     seen = await server.wait_role_change(seen)
 
@@ -67,7 +65,6 @@ async def _repeat(
     server: quorum.Server,
     work: Callable[[], Awaitable[float]],
     wait_change: Callable[[], Awaitable[None]],
-    collect: float,
 ) -> None:
     """Repeat the work of one term, once the state is current."""
     due, is_current, pause = trio.Event(), False, RETRY_SECONDS
@@ -75,7 +72,6 @@ async def _repeat(
     async def follow_changes() -> None:
         while True:
             await wait_change()
-            await trio.sleep(collect)
             due.set()
 
     async with background_tasks() as nursery:

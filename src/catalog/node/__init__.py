@@ -1,1 +1,1 @@
-"""A node of a registry: its features, how it is opened, and the methods that it offers."""
+"""A node of a registry: its components, how it is opened, and the methods that it offers."""

@@ -61,6 +61,11 @@ class Hold:
     ttl: float
     holder: Holder
 
+    @property
+    def fingerprint(self) -> str:
+        """Identifies the hold to its rivals, who must not learn the holder's secret."""
+        return quorum.caller_of(self.holder.id)
+
 
 class RowHeld(Refused):
     """Another block has the row, and one of the two is exclusive."""
@@ -108,7 +113,7 @@ class KeptTable(quorum.Expiring, Generic[Row]):
             raise Refused(f"the block has written row {key!r} again since", Refusal.CONFLICT)
         for rival, other in self.holds.where("key", key).items():
             if rival != holder.id and (holder.exclusive or other.holder.exclusive):
-                raise RowHeld(key, rival)
+                raise RowHeld(key, other.fingerprint)
         self.rows.put(key, row)
         # A block counts on the time with which it has begun.
         hold = Hold(key, float(ttl) if own is None or holder.begins else own.ttl, holder)
@@ -176,6 +181,12 @@ class Holders:
     def find(self, holder: str) -> Hold | None:
         """Return the hold of a block, or `None` if it has none."""
         return next((table.holds[holder] for table in _tables_of(holder)), None)
+
+    @needs()
+    def exists(self, fingerprint: str) -> bool:
+        """Return true while the hold that a `RowHeld` names has not ended."""
+        tables = _kept_tables(registry())
+        return any(table.holds.where("fingerprint", fingerprint) for table in tables)
 
     @needs()
     @quorum.command

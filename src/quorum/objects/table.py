@@ -30,6 +30,9 @@ V = TypeVar("V")
 _ALL: Final = ""
 """The name of the index that lists all rows, under the value None."""
 
+PREFIX_CHARS_MAX: Final = 128
+"""Watches tell prefixes apart by so many characters. Each write pays for each length in use."""
+
 
 @final
 @define(slots=False)
@@ -100,9 +103,10 @@ class Table(Generic[K, V]):
 
         Unlike with `scan`, a watch does not run again for changes of other rows.
         """
-        note_read(self, "prefix", prefix)
+        watched = prefix[:PREFIX_CHARS_MAX]
+        note_read(self, "prefix", watched)
         with self._indexes.lock:
-            self._indexes.prefix_lengths.add(len(prefix))
+            self._indexes.prefix_lengths.add(len(watched))
         keys = self._index(_ALL).get(None, [])
         low = bisect_left(keys, prefix)
         high = bisect_left(keys, True, lo=low, key=lambda key: not key.startswith(prefix))

@@ -10,7 +10,7 @@ from attrs import define
 import catalog
 import quorum
 from catalog import Holder, KeptTable, Refused, RowLost
-from catalog.registry.kept import Holders
+from catalog.registry.kept import Holders, RowHeld
 from catalog.testing import open_cluster
 from examples.gpus import Gpus, Worker, stay_listed
 
@@ -333,3 +333,14 @@ def test_a_lifespan_under_asyncio_is_not_cancelled_by_the_loss_of_its_row():
             assert watch.connected
 
     asyncio.run(main())
+
+
+async def test_a_refused_rival_cannot_release_the_hold(autojump_clock, cluster):
+    """If the refusal had the holder's ID, two blocks could believe that they have the row."""
+    other = cluster.nodes["c2"]
+    async with cluster.nodes["c1"].keep(Gpus.offer, LLAMA, exclusive=True):
+        with pytest.raises(RowHeld) as refusal:
+            await other.do(Gpus.offer, QWEN, Holder("rival"))
+        await other.do(Holders.release, refusal.value.rival)
+
+        assert await listed(cluster) == (LLAMA,)

@@ -175,6 +175,18 @@ def test_a_prefix_finds_its_keys_and_depends_on_no_others(keys, prefix, written)
     assert bool(read & changed) == written.startswith(prefix)
 
 
+def test_long_prefixes_do_not_make_writes_slower():
+    """Clients choose them. Their watches still wake."""
+    table, changed, key = Table(), set(), "k" * 1000
+    for length in range(len(key)):
+        with noting_reads() as read:
+            table.starting_with(key[:length])
+    context_of(Running(quorum.NOW, changed=changed)).run(table.put, key, 1)
+
+    assert read & changed
+    assert len(changed) < 200
+
+
 def test_a_limit_leaves_the_first_rows_with_a_value():
     """So a command can ask whether there is any, however many there are."""
     table = Table(dict.fromkeys("cab", 1))

@@ -24,8 +24,8 @@ from catalog.node.local.sync_interval import SyncInterval
 from catalog.node.local.writer import NodeWriter
 from quorumkit.outage import Outage
 
-REFUSALS: Final = (PermissionDenied, quorum.CommandFailed, ProtocolError, ValueError)
-"""The errors by which one registration is refused. The last two mean that it is too large."""
+REFUSALS: Final = (PermissionDenied, quorum.CommandFailed, ProtocolError, ValueError, TypeError)
+"""The errors by which one registration is refused. The last three mean that it cannot be sent."""
 
 
 class AntiEntropy:

@@ -26,6 +26,9 @@ PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
 REMEMBERED_MAX: Final = 10_000
 """The number of answers that `Permissions.allows` remembers."""
 
+REMEMBERED_CHARS_MAX: Final = 256
+"""The answers for longer names are not remembered: any caller can ask for a huge one."""
+
 
 @frozen
 class Grant:
@@ -95,6 +98,8 @@ class Permissions:
 
     def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
         """Return whether `decide` allows it; the answer is remembered, for long lists."""
+        if len(name) > REMEMBERED_CHARS_MAX:
+            return self.decide(resource, wanted, name).allowed
         question = resource, wanted, name
         allowed = self._remembered.get(question)
         if allowed is None:

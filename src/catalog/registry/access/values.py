@@ -12,9 +12,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from attrs import Attribute, field, frozen
-from attrs.validators import in_, instance_of
+from attrs.validators import in_, instance_of, optional
 
-from catalog.limits import check_name, check_names, check_text, clip, strings
+from catalog.limits import check_name, check_names, check_number, check_text, clip, seconds, strings
 from catalog.callers import HIDDEN, WRITE, Access, Caller, Need
 from catalog.registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.unchecked import evolve_unchecked
@@ -171,7 +171,7 @@ class Token:
     identities: tuple[Identity, ...] = field(default=(), converter=_unique)
     local: bool = field(default=False, validator=instance_of(bool))
     """True if the token is only valid in the data centre that stores it."""
-    expires: float | None = None
+    expires: float | None = field(default=None, converter=seconds, validator=optional(check_number))
     """The time at which the token expires, in seconds since the epoch; `None`: never."""
     created: float = 0.0
     """The time of its creation, in seconds since the epoch."""

@@ -175,9 +175,11 @@ class GrpcCheck(Probe):
     """The name that the certificate must have; empty: the host that is asked."""
 
 
-def _check_arguments(_self: object, _attribute: Attribute[Any], value: tuple[object, ...]) -> None:
+def _check_arguments(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
     if not 0 < len(value) <= ARGUMENTS_MAX or not all(isinstance(one, str) for one in value):
         raise ValueError(f"ScriptCheck.args must be 1 to {ARGUMENTS_MAX} strings, not {value!r}")
+    for one in value:
+        check_text(self, attribute, one)
 
 
 @frozen

@@ -96,7 +96,7 @@ class Service(quorum.Immutable):
     tagged_addresses: Mapping[str, ServiceAddress] = field(
         factory=dict,
         converter=frozen_mapping,
-        validator=deep_mapping(instance_of(str), instance_of(ServiceAddress)),
+        validator=deep_mapping(check_text, instance_of(ServiceAddress)),
         hash=False,
     )
     """Further addresses by name, each with `address` and `port`."""

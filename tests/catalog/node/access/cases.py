@@ -190,7 +190,7 @@ CALLS: dict[str, list[Case]] = {
         case(Holders.find, ID), case(Listing.tables), case(Listing.rows, "workers"),
         case(Transactions.denials, (ReadKey("ka"),)),
         case(Transactions.read, (ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"))),
-        case(Holders.renew, ID), case(Holders.release, ID)],
+        case(Holders.exists, ID), case(Holders.renew, ID), case(Holders.release, ID)],
     "key:read:ka": [case(Keys.get, "ka")],
     "key:write:ka": [case(Keys.is_delayed, "ka")],
     "key:read:ka*": [case(Keys.tree, "ka")],

@@ -1,5 +1,7 @@
 """Tests of the decision whether a token may do something."""
 
+from sys import getrefcount
+
 import pytest
 from hypothesis import given
 from hypothesis.strategies import booleans, builds, just, lists, sampled_from, text, tuples
@@ -98,3 +100,12 @@ def test_a_rule_covers_a_feature_or_names_in_it(rule, whole, one_name, other_fea
     assert permissions.allows("gpus", Access.WRITE) is whole
     assert permissions.allows("gpus", Access.WRITE, "w1") is one_name
     assert permissions.allows("feature", Access.WRITE, "gpus2") is other_feature
+
+
+def test_long_names_are_not_remembered():
+    """Callers choose them, and even those who are denied must not fill a server's memory."""
+    allowed, name = permissions(Rule("key", Access.READ, "k", prefix=True)), "k" * 5000
+    references = getrefcount(name)
+
+    assert allowed.allows("key", Access.READ, name)
+    assert references == getrefcount(name)

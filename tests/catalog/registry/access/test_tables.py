@@ -24,6 +24,7 @@ from catalog.registry.access.values import (
 )
 from catalog.registry.base import BaseRegistry
 from catalog.registry.indexes import Indexes
+from catalog.unchecked import evolve_unchecked
 from tests.catalog.stores import Store
 
 
@@ -257,3 +258,12 @@ def test_the_text_for_a_hidden_secret_is_no_secret(secret):
     """Otherwise a token that was read with its secret hidden could be written like that."""
     with pytest.raises(ValueError):
         Token(uuid(1), secret)
+
+
+def test_an_expiry_must_be_a_finite_time(store):
+    """The leader would wait for NaN in a busy loop, and delete no other token."""
+    store.do(Tokens.bootstrap, Token(uuid(9), "root"))
+    store.token = "root"
+
+    with pytest.raises(PermissionDenied, match="must be a finite float"):
+        store.do(Tokens.set_token, evolve_unchecked(Token(uuid(3), "x"), expires=float("nan")))
