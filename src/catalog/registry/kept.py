@@ -25,9 +25,9 @@ import attrs
 from attrs import Factory, define, frozen
 
 import quorum
+from catalog.callers import needs
 from catalog.errors import Refusal, Refused
 from catalog.log import log_event
-from catalog.callers import needs
 from catalog.registry.calls import announce, registry
 from catalog.registry.timers import Timers
 from quorum.batteries import Table

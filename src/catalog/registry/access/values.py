@@ -14,8 +14,8 @@ from uuid import UUID
 from attrs import Attribute, field, frozen
 from attrs.validators import in_, instance_of, optional
 
-from catalog.limits import check_name, check_names, check_number, check_text, clip, seconds, strings
 from catalog.callers import HIDDEN, WRITE, Access, Caller, Need
+from catalog.limits import check_name, check_names, check_number, check_text, clip, seconds, strings
 from catalog.registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.unchecked import evolve_unchecked
 

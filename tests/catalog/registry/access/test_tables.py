@@ -8,8 +8,8 @@ import pytest
 from attrs import evolve
 
 import quorum
-from catalog.errors import PermissionDenied, Refusal, Refused
 from catalog.callers import Access
+from catalog.errors import PermissionDenied, Refusal, Refused
 from catalog.registry.access.part import IS_BUILT_IN, UNKNOWN_ACCESS, Tokens
 from catalog.registry.access.rules import RulesError
 from catalog.registry.access.values import (
