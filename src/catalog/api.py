@@ -12,30 +12,30 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import partial
 from pathlib import Path
-from typing import Any, TypedDict, TypeVar, Unpack, overload
+from typing import Any, TypedDict, TypeVar, Unpack
 from uuid import uuid4
 
 from attrs import asdict
 
+from catalog.client.base import BaseCatalog
+from catalog.client.key_subscription import KeySubscription
+from catalog.client.locks import Held, LiveSession
+from catalog.client.registered import Listing, open_registration
+from catalog.client.remote import HOLD_SECONDS, RemoteAgent
+from catalog.client.subscriptions import Subscribing, Subscription, answer_of
 from catalog.cluster.membership import Membership
+from catalog.cluster.status import AgentStatus
 from catalog.config.addresses import parse_address
 from catalog.config.tls import SecretTrust, Trust
-from catalog.errors import ConfigError
+from catalog.errors import ConfigError, PermissionDenied, TokenNotFound
 from catalog.members import Member
+from catalog.node.local.registrar import Registrar
+from catalog.node.lookups import Lookups
 from catalog.port.connections import Connections
 from catalog.port.handshake import Handshake
 from catalog.registry.base import BaseRegistry
-from catalog.registry.standard import Registry
-from quorumkit.addresses import address_list
-from quorumkit.nursery import shielded_tasks
-from quorumkit.secret import read_secret
-from quorumkit.system import require_trio
-from catalog.client.key_subscription import KeySubscription
-from catalog.client.locks import Held, LiveSession
-from catalog.cluster.status import AgentStatus
-from catalog.errors import PermissionDenied, TokenNotFound
+from catalog.registry.calls import Reply
 from catalog.registry.keys.part import Keys
 from catalog.registry.keys.values import (
     FencingToken,
@@ -44,20 +44,18 @@ from catalog.registry.keys.values import (
     check_key,
     check_write,
 )
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.steps import Step
-from catalog.client.registered import Listing, open_registration
-from catalog.node.local.registrar import Registrar
 from catalog.registry.services.checks import GOSSIP_CHECK, Check, Status
-from catalog.client.subscriptions import Subscribing, Subscription, answer_of
-from catalog.node.lookups import Lookups
-from catalog.servers.options import WAIT_SECONDS_MAX, Consistency, ReadOptions
-from catalog.registry.services.values import Answer, NodeView, Service
+from catalog.registry.services.values import Answer, NodeView, Service, View
+from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import Behaviour, SessionRecord
-from catalog.client.base import BaseCatalog
-from catalog.client.remote import HOLD_SECONDS, RemoteAgent
+from catalog.registry.standard import Registry
+from catalog.registry.steps import Step
 from catalog.registry.transactions import Aborted, Outcome, Transactions, check_steps
-from quorumkit.caching import cached_property
+from catalog.servers.options import WAIT_SECONDS_MAX, Consistency, ReadOptions
+from quorumkit.addresses import address_list
+from quorumkit.nursery import shielded_tasks
+from quorumkit.secret import read_secret
+from quorumkit.system import require_trio
 
 T = TypeVar("T")
 
@@ -516,8 +514,11 @@ class Catalog(BaseCatalog):
         instance only their total effect may be reported. No block is needed for the changes alone:
         `async for news in catalog.subscribe("web")`.
         """
-        one = Subscription(name, partial(self.call, Lookups.lookup), self.random)
-        return Subscribing(one, self.nursery)
+
+        async def lookup(*args: Any, **kwargs: Any) -> Reply[View]:
+            return await self.call(Lookups.lookup, *args, **kwargs)
+
+        return Subscribing(Subscription(name, lookup, self.random), self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
         """Follow the keys under a prefix: first all of them, then each change.

@@ -44,14 +44,18 @@ class Store:
         self.depends: set[Topic] = set()
         """The topics that the last query has read. A watch of it wakes when one of them changes."""
 
-    def do(self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def do(
+        self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         call, part = self._checked(command, args, kwargs, is_command=True)
         self.index, self.changed = self.index + 1, set()
         call = attrs.evolve(call, at=quorum.Moment(self.index, self.time), term=self.term)
         context = context_of(Running(call.at, changed=self.changed))
         return context.run(run_as, call, command, part, *args, **kwargs)
 
-    def read(self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def read(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         with noting_reads() as self.depends:
             call, part = self._checked(query, args, kwargs, is_command=False)
             return run_as(call, query, part, *args, **kwargs)
@@ -70,14 +74,16 @@ class Store:
 
     def copy(self) -> Store:
         """Return another replica, which is restored from a snapshot of this one."""
-        machine = _machine_for(type(self.state))
+        kind: type = type(self.state)
+        machine = _machine_for(kind)
         machine.restore(self.snapshot())
         other = Store(machine.state)
         other.index, other.time = self.index, self.time
         return other
 
     def snapshot(self) -> bytes:
-        machine = _machine_for(type(self.state))
+        kind: type = type(self.state)
+        machine = _machine_for(kind)
         machine.state = self.state
         return machine.snapshot()
 

@@ -28,7 +28,8 @@ class Agent(Catalog):
         self.failures: dict[object, Exception] = {}
         self.slow: set[object] = set()
 
-    async def call(self, method, subject, owner="", **_options):
+    async def call(self, method, /, *args, **kwargs):
+        subject, owner = (*args, kwargs.get("owner", ""))[:2]
         if method is Registrar.hold:
             await self.restarted.wait()
             self.restarted = trio.Event()

@@ -29,6 +29,7 @@ from catalog import (
     blocking,
     open_catalog,
 )
+from catalog import __all__ as exported
 from catalog.blocking import fail_after, within
 from catalog.parts import Keys, Registrar
 from quorumkit.errors import IN_DOUBT
@@ -355,3 +356,8 @@ def test_nothing_is_missing(facades):
     """Every method of a catalog is there."""
     methods = {name for name in dir(Catalog) if name[0].islower()}
     assert methods <= set(dir(facades.Catalog))
+
+
+def test_the_facades_need_no_import_of_their_own():
+    """The guide writes `catalog.aio.open_catalog` after `import catalog`."""
+    assert {"aio", "blocking"} <= set(exported)

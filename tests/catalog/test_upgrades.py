@@ -9,6 +9,7 @@ from attrs import Factory, define
 import quorum
 from catalog import AgentFailed, BaseRegistry, StartError
 from catalog.operator import Operator
+from catalog.registry.calls import announce
 from catalog.testing import Cluster, open_cluster
 from quorum.batteries import Table
 
@@ -156,3 +157,59 @@ async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
             await trio.sleep(5)
         assert await odd.is_ready()
         assert 2 == await odd.look(First.value)
+
+
+async def test_the_work_on_the_leader_runs_when_its_release_comes_into_force(autojump_clock):
+    """It needs a command of that release, and no election follows."""
+    is_new = False
+
+    async def work(leader):
+        if is_new:
+            await leader.do(Second.reset)
+
+    async with open_cluster(First, servers=1, clients=0, on_leader=[work]) as cluster:
+        await cluster.nodes["s1"].do(First.add, 1)
+        is_new = True
+        await restart(cluster, "s1", Second)
+        await trio.sleep(5)
+        assert 0 == await cluster.nodes["s1"].read(First.value)
+
+
+@define
+class Announcing(First):
+    @quorum.command
+    def touch(self) -> None:
+        announce("touched")
+
+
+@define
+class Mirror:
+    rows: Table[str, int] = Factory(Table)
+
+    def _on_touched(self) -> None:
+        self.rows.put("c", (self.rows.get("c") or 0) + 1)
+
+
+@define
+class Mirrored(Announcing):
+    """This release adds a part that reacts to a command of the old one."""
+
+    mirror: Mirror = Factory(Mirror)
+
+
+@pytest.mark.long
+async def test_a_new_feature_waits_for_all_servers(autojump_clock):
+    """The reactions of a new part do not run before, or the replicas would differ."""
+    async with open_cluster(Announcing) as cluster:
+        client = cluster.nodes["c1"]
+
+        def counts() -> list[int | None]:
+            return [one.replica.peek(lambda it: it.mirror.rows.get("c")) for one in cluster.servers]
+
+        for name in ("s1", "s2", "s3"):
+            await client.do(Announcing.touch)
+            await restart(cluster, name, Mirrored)
+        assert [None] * 3 == counts()
+        await client.do(Announcing.touch)
+        await cluster.settle()
+        assert [1] * 3 == counts()

@@ -156,7 +156,7 @@ class Registries:
 
             @quorum.command
             def add(self, one: row) -> row:
-                self.rows.put(one.name, one)  # type: ignore[attr-defined]
+                self.rows.put(one.name, one)
                 return one
 
             def all(self) -> list[row]:

@@ -11,6 +11,7 @@ import quorum
 from quorum.backup import Backup
 from quorum.core.messages import SnapshotMark
 from quorum.errors import StorageError
+from quorum.machine.state_machine import snapshot_bytes
 from quorum.objects.replicated_object import with_sessions
 from quorum.storage.snapshot_file import pack_snapshot_head
 
@@ -33,7 +34,7 @@ class InCents(Account):
 
 def test_a_backup_is_read_with_or_without_its_class():
     """A later class migrates it. A damaged file is refused."""
-    state = with_sessions(Account(7)).snapshot()
+    state = snapshot_bytes(with_sessions(Account(7)))
     data = pack_snapshot_head(SnapshotMark(5, 1, 2500), len(state), zlib.crc32(state)) + state
 
     backup = Backup.from_bytes(data)

@@ -50,7 +50,7 @@ def test_a_compressed_file_is_read_as_well():
 def test_an_archive_has_the_checksums_that_consul_verifies():
     """They are those of the other two files."""
     with tarfile.open(fileobj=io.BytesIO(archived(2, pack()))) as archive:
-        files = {one.name: archive.extractfile(one).read() for one in archive}  # type: ignore[union-attr]
+        files = {one.name: archive.extractfile(one).read() for one in archive}
 
     sums = files.pop("SHA256SUMS").decode().splitlines()
     assert [f"{sha256(data).hexdigest()}  {name}" for name, data in files.items()] == sums
@@ -93,7 +93,7 @@ async def test_a_registry_of_ones_own_is_saved_to_a_file_and_restored():
         await agent.do(Leasing.grant, "b")
 
         def names() -> list[str]:
-            return agent.node.server.replica.peek(lambda it: [*it.leases])  # type: ignore[union-attr]
+            return agent.node.server.replica.peek(lambda it: [*it.leases])
 
         with pytest.raises(ProtocolError, match="not an intact backup"):
             await restore(client, data[:-1])

@@ -149,7 +149,9 @@ class RemoteAgent:
         warned_of = ""
         while True:
             with trio.move_on_after(WATCH_SECONDS), suppress(NoServers):
-                await self._connections.wait_end(await self._connections.reach(self._given))
+                # In order, so that an agent gets its clients back after a restart.
+                agent = await self._connections.reach(self._given, in_order=True)
+                await self._connections.wait_end(agent)
             for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self.random):
                 try:
                     await self._learn_servers(self._given)

@@ -18,6 +18,7 @@ from catalog.errors import ConfigError
 from catalog.node.running import NodeOptions, RunningNode
 from catalog.port.network import Network
 from catalog.registry.base import BaseRegistry
+from catalog.registry.calls import check_reactions
 from catalog.wan.pool import open_pool
 from quorumkit.nursery import background_tasks
 
@@ -43,6 +44,7 @@ async def compose(
             f"the registry must be a new object of a subclass of BaseRegistry, such as "
             f"`Registry()`, not {registry!r:.100}"
         )
+    check_reactions(registry)
     random = random or Random()
     async with AsyncExitStack() as stack:
         pool = None

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+import inspect
+from contextvars import ContextVar
+from typing import Any, Final, Generic, TypeVar
 
 import attrs
 from attrs import frozen
 
 import quorum
 from catalog.callers import Caller
-from catalog.errors import Refusal, Refused
+from catalog.errors import ConfigError, Refusal, Refused
 from catalog.unchecked import evolve_unchecked
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
+
+REACTION_DEPTH_MAX: Final = 32
+"""Reactions may cause further ones up to this depth. A `RecursionError` would stop all servers."""
+_DEPTH: Final = ContextVar("depth", default=0)
 
 
 @frozen
@@ -69,12 +75,32 @@ def announce(event: str, *details: object) -> None:
     """Call the method `_on_EVENT` of each part that has one, and then that of the registry.
 
     So a part learns of the end of a session or a node within the same command, and the part that
-    announces it need not know the others.
+    announces it need not know the others. A part that an upgrade adds reacts only once all servers
+    have it.
     """
-    whole = registry()
+    call, depth = quorum.current_call(), _DEPTH.get()
+    if depth >= REACTION_DEPTH_MAX:
+        raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
+    names = [one.name for one in attrs.fields(type(call.root)) if one.name not in call.new_fields]
+    token = _DEPTH.set(depth + 1)
+    try:
+        for part in (*(getattr(call.root, name) for name in names), call.root):
+            if (react := getattr(part, f"_on_{event}", None)) is not None:
+                react(*details)
+    finally:
+        _DEPTH.reset(token)
+
+
+def check_reactions(whole: Any) -> None:
+    """Raise `ConfigError` if `announce` would call a method whose body does not run then."""
+    is_lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     for part in (*(getattr(whole, one.name) for one in attrs.fields(type(whole))), whole):
-        if (react := getattr(part, f"_on_{event}", None)) is not None:
-            react(*details)
+        for name, method in inspect.getmembers(type(part)):
+            if name.startswith("_on_") and any(test(method) for test in is_lazy):
+                raise ConfigError(
+                    f"{type(part).__name__}.{name} would never run: a reaction is a part of a "
+                    f"command, so write it without `async` and `yield`"
+                )
 
 
 def written(new: T, old: Any) -> T:

@@ -126,6 +126,13 @@ class ActiveSchema:
         found = self._readers[STATE].differences() if STATE in self else ()
         return any(one.kind == "dropped" for one in found)
 
+    @cached_property
+    def new_fields(self) -> frozenset[str]:
+        """The fields of the object itself that this release has, and the recorded one lacks."""
+        found = self._writers[STATE].differences() if self.changes(STATE) else ()
+        places = (one.place.removeprefix(".") for one in found if one.kind == "field")
+        return frozenset(filter(str.isidentifier, places))
+
     def check_follows(self, previous: ActiveSchema | None) -> None:
         """Raise `MachineTooOld` if these schemas give a new field another default than we did.
 

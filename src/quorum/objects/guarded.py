@@ -56,6 +56,8 @@ class Call:
     """The Raft term of a command's log entry, while it is applied."""
     last_index: int = 0
     """In a query: the `Moment.index` of the last command. A watch does not notice its changes."""
+    new_fields: frozenset[str] = frozenset()
+    """In a command: the fields of `root` that some servers still lack. Leave them unchanged."""
 
 
 class Guarded(ABC):

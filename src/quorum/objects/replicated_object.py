@@ -468,7 +468,10 @@ class Replicated(StateMachine, Generic[S]):
         self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment, host: str = ""
     ) -> Call:
         method = getattr(type(part_of(self.state, found.path)), found.attribute)
-        return Call(caller, found.path, method, arguments, self.state, True, at, host, self._term)
+        new = frozenset() if self.schema is None else self.schema.new_fields
+        return Call(
+            caller, found.path, method, arguments, self.state, True, at, host, self._term, 0, new
+        )
 
     def _announce(self, topics: set[Topic]) -> None:
         for listener in self.listeners:

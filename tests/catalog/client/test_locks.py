@@ -43,30 +43,30 @@ class Catalog(api.Catalog):
         if self.down:
             raise NoLeader("down")
 
-    async def call(self, _info):
+    async def call(self, _method, /, *_args, **_kwargs):
         await self._travel()
         return SimpleNamespace(name="n")
 
-    async def do(self, command, *args):
+    async def do(self, command, /, *args, **kwargs):
         await self._travel()
         if command is Sessions.renew:
             self.renewals += 1
-            return self.store.do(command, *args)
+            return self.store.do(command, *args, **kwargs)
         self.writes += 1
         self.apply()
         try:
-            return self.store.do(command, *args)
+            return self.store.do(command, *args, **kwargs)
         finally:
             if self.lose_answers:
                 self.lose_answers -= 1
                 raise Indeterminate("lost")
 
-    async def query(self, options, query, *args):
+    async def query(self, options, query, /, *args, **kwargs):
         await self._travel()
         with trio.move_on_after(options.wait):
-            while options.after and self.store.read(query, *args).index <= options.after:
+            while options.after and self.store.read(query, *args, **kwargs).index <= options.after:
                 await self._wakeup.wait()
-        return self.store.read(query, *args)
+        return self.store.read(query, *args, **kwargs)
 
     def apply(self, *steps):
         write(self.store, *steps, at=trio.current_time())

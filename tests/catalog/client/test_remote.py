@@ -3,12 +3,14 @@
 import subprocess
 import sys
 from contextlib import AsyncExitStack
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from catalog import NoServers, Service
-from catalog.client.remote import WATCH_SECONDS
+from catalog.client.remote import WATCH_SECONDS, RemoteAgent
+from catalog.node.local.registrar import Registrar
 from catalog.operator import AgentStatus, Operator
 from catalog.registry.keys.part import Keys
 from catalog.testing import open_cluster
@@ -54,12 +56,13 @@ async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, monkeypat
     ):
         await cluster.crash("c1")
         await trio.sleep(2 * WATCH_SECONDS)
-        connections, asked = client._access._connections, []
-        send = connections.send_to_any
-        monkeypatch.setattr(connections, "send_to_any", lambda *it: asked.append(it) or send(*it))
+        assert isinstance(client._access, RemoteAgent)
+        connections = client._access._connections
+        send = Mock(wraps=connections.send_to_any)
+        monkeypatch.setattr(connections, "send_to_any", send)
         await trio.sleep(4 * WATCH_SECONDS)
 
-    assert 0 < len(asked) <= 16
+    assert 0 < send.call_count <= 16
 
 
 async def test_followers_report_an_outage_despite_a_long_hold(autojump_clock):
@@ -88,3 +91,27 @@ def test_a_client_does_not_import_the_code_of_a_server():
     code = "import sys; from catalog import connect; print('quorum.trio.server' in sys.modules)"
 
     assert "False" == subprocess.check_output([sys.executable, "-c", code], text=True).strip()
+
+
+async def test_a_blocking_query_for_a_local_service_gets_its_full_wait(autojump_clock):
+    """No timeout of the connection ends it earlier."""
+    async with open_cluster(servers=1, clients=0) as cluster, cluster.connect("s1") as client:
+        await client.register(Service("web"))
+        web, begun = await client.call(Registrar.service, "web"), trio.current_time()
+        assert web == await client.call(Registrar.service, "web", web, wait=20.0)
+        assert 20 <= trio.current_time() - begun < 21
+
+
+async def test_the_server_is_chosen_again_after_a_while(autojump_clock):
+    """A client returns to its first choice, so a restarted agent gets its share again."""
+    async with (
+        open_cluster(Jobs, servers=1, clients=2) as cluster,
+        cluster.connect("c1", "c2") as client,
+    ):
+        first = (await client.info())["name"]
+        await cluster.crash(first)
+        await trio.sleep(2 * WATCH_SECONDS)
+        assert first != (await client.info())["name"]
+        await cluster.start(first)
+        await trio.sleep(2 * WATCH_SECONDS)
+        assert first == (await client.info())["name"]

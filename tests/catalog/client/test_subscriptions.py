@@ -44,13 +44,14 @@ class Script:
 
     def __init__(self) -> None:
         self.asked: list[int | None] = []
-        self._send, self._receive = trio.open_memory_channel[Reply | Exception](99)
+        self._send, self._receive = trio.open_memory_channel[Reply[View] | Exception](99)
 
     def say(self, *answers: View | Exception, **fields) -> None:
         for one in answers:
-            self._send.send_nowait(Reply(one, one.index, **fields) if type(one) is View else one)
+            answer = Reply(one, one.index, **fields) if isinstance(one, View) else one
+            self._send.send_nowait(answer)
 
-    async def __call__(self, _name, options, **_selection) -> Reply:
+    async def __call__(self, _name, options, **_selection) -> Reply[View]:
         self.asked.append(options.after)
         answer = await self._receive.receive()
         if isinstance(answer, Exception):

@@ -16,6 +16,7 @@ import catalog
 import rumor
 from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Unavailable
+from catalog.client.remote import RemoteAgent
 from catalog.cluster.sockets import open_network
 from catalog.config.autopilot import AutopilotConfig
 from catalog.operator import AgentStatus, Membership, Operator
@@ -92,6 +93,7 @@ async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, mo
         await agents.start("s2", server=True, bootstrap_expect=2, join=[first.address])
 
         async def has_learned() -> bool:
+            assert isinstance(client._access, RemoteAgent)
             return bool(client._access.identity.id)
 
         await eventually(has_learned)
@@ -122,6 +124,7 @@ async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypa
     monkeypatch.setattr(Handshake, "hello", both)
     async with catalog.connect(server.address) as client:
         await client.members()
+        assert isinstance(client._access, RemoteAgent)
         assert server.node.agents.identity.id == client._access.identity.id
 
 

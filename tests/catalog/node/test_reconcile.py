@@ -38,8 +38,8 @@ def settled(registry: Store) -> Store:
 
 def write(registry: Store, *operations: Operation) -> None:
     """Apply operations."""
-    for operation in operations:
-        registry.do(*operation)
+    for command, *arguments in operations:
+        registry.do(command, *arguments)
 
 
 def do(registry: Store, *members: MemberView) -> tuple[Operation, ...]:

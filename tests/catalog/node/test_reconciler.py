@@ -25,7 +25,9 @@ async def test_a_node_of_a_backup_is_critical_until_gossip_knows_it(is_restored,
         for name in ("s1", "c1"):
             await cluster.crash(name)
         if is_restored:
-            await recover(cluster._machines["s1"].disk.storage, quorum.Members(["s1"]))
+            storage = cluster._machines["s1"].disk.storage
+            assert storage is not None
+            await recover(storage, quorum.Members(["s1"]))
         await cluster.start("s1")
         assert [
             Status.CRITICAL if is_restored else Status.PASSING,

@@ -76,7 +76,8 @@ async def test_a_part_runs_as_long_as_its_node():
 
     async def run(task_status):
         try:
-            task_status.started(steps.append("started"))
+            steps.append("started")
+            task_status.started()
             await trio.sleep_forever()
         finally:
             steps.append("cancelled")

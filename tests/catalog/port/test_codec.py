@@ -99,3 +99,54 @@ def test_too_big_to_send_is_refused(monkeypatch):
 def test_secrets_are_not_shown_in_logs():
     """A call may be printed, its token may not."""
     assert "the secret" not in repr(CALL)
+
+
+async def test_few_requests_about_one_agent_can_be_forwarded(offers):
+    """A new method stays in its data centre unless its declaration says otherwise."""
+    assert {
+        "AgentControl.diagnose",
+        "AgentStatus.info",
+        "AgentStatus.inspect_cluster",
+        "Membership.change_keys",
+        "Membership.members",
+        "Wan.change_keys",
+    } == {
+        name
+        for name, offer in offers.items()
+        if offer.any_datacenter and not name.startswith(("AccessServer.", "Lookups.", "Operator."))
+    }
+
+
+def test_equal_values_have_equal_bytes():
+    """The order in which metadata was given leaves no trace."""
+    services = (Service("web", meta=dict.fromkeys(keys, "")) for keys in ("ab", "ba"))
+    assert 1 == len({codec.encode_call(call_of(Desk.echo, (b"", one), {})) for one in services})
+
+
+@given(st.data())
+def test_damage_gives_the_one_error_or_another_command(data):
+    """A flipped byte is either noticed or makes some other valid call."""
+    body = bytearray(codec.encode_call(CALL))
+    body[data.draw(st.integers(0, len(body) - 1))] ^= data.draw(st.integers(1, 255))
+    try:
+        call = decoded(bytes(body))
+    except ProtocolError:
+        return
+    assert call == decoded(codec.encode_call(call))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"port": 2**5000},
+        {"tags": {"a", "b"}},
+        {"meta": dict.fromkeys(range(20_000), 0)},
+    ],
+    ids=["large integer", "set", "many keys"],
+)
+def test_a_request_keeps_its_limits_with_all_types(change):
+    """Each would be slow to decode."""
+    plain = cbor2.loads(codec.encode_call(CALL))
+    plain[2]["service"] |= change
+    with pytest.raises(ProtocolError):
+        decoded(cbor2.dumps(plain))

@@ -67,13 +67,13 @@ def test_removals_are_applied(store: Store) -> None:
 def test_a_command_that_changes_nothing_wakes_nobody(store: Store) -> None:
     """The same registration is repeated."""
     bring_up(store)
-    for command, *arguments in (
-        (Services.register_node, NODE),
-        (Services.register_service, "n1", WEB),
-        (Keys.delete, "gone"),
-    ):
-        store.do(command, *arguments)
-        assert not store.changed
+
+    store.do(Services.register_node, NODE)
+    assert not store.changed
+    store.do(Services.register_service, "n1", WEB)
+    assert not store.changed
+    store.do(Keys.delete, "gone")
+    assert not store.changed
 
 
 def test_a_check_result_concerns_no_list_of_services(store: Store) -> None:

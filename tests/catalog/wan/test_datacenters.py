@@ -115,7 +115,7 @@ async def test_a_data_centre_is_used_although_its_leader_has_no_wan_port(agents,
     await until(one, s1_a=ALIVE, t2_b=ALIVE)
     await door.wait_leader()
 
-    async with connect(one.address, **secret) as user:
+    async with connect(one.address, secret=secret["secret"]) as user:
         for catalog in (one, user):
             there, keys = catalog.at("b"), catalog.at("b").watch(Keys.get, "k")
             await anext(keys)
@@ -314,3 +314,17 @@ async def test_wan_traffic_leaves_from_the_wan_address(agents):
         async with await listener.accept() as stream:
             assert "127.0.1.1" == stream.socket.getpeername()[0]
             nursery.cancel_scope.cancel()
+
+
+async def test_each_data_centre_has_its_own_copies(agents, until):
+    """A service of the same name elsewhere is another one."""
+    one = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
+    other = await agents.start_server("t1", bootstrap_expect=1, **settings("b", one))
+    await until(one, s1_a=ALIVE, t1_b=ALIVE)
+    for agent in (one, other):
+        await agent.register(Service("web", agent.name))
+
+    for _ in range(2):
+        for catalog, expected in ((one, "s1"), (one.at("b"), "t1")):
+            found = await catalog.lookup("web", max_age=60.0)
+            assert [expected] == [instance.service.id for instance in found.instances]

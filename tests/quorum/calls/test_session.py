@@ -33,7 +33,7 @@ from quorum import (
 )
 from quorum.calls.session import LazySession
 from quorum.config import tuned
-from quorum.machine.session_requests import Request, command_request, parse
+from quorum.machine.session_requests import Request, command_request, new_session_id, parse
 
 NAMES = ("ann", "bob", "cem")
 
@@ -564,3 +564,9 @@ async def test_the_timeout_covers_the_replacement_of_an_expired_session(autojump
 
     with pytest.raises(Indeterminate):
         await LazySession(propose, Random(0), timeout=10).propose(b"command")
+
+
+def test_nobody_guesses_a_session():
+    """Its ID would let a stranger end it, or get the results that it keeps."""
+    ids = sorted(new_session_id() for _ in range(3))
+    assert min(ids[1] - ids[0], ids[2] - ids[1]) > 1 << 24

@@ -40,9 +40,12 @@ class Book(Guarded):
 
 async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monkeypatch):
     encoded, encode = [], CommandMethod.encode_query_answer
-    monkeypatch.setattr(
-        CommandMethod, "encode_query_answer", lambda *args: encoded.append(args) or encode(*args)
-    )
+
+    def counted(*args):
+        encoded.append(args)
+        return encode(*args)
+
+    monkeypatch.setattr(CommandMethod, "encode_query_answer", counted)
     address, options = parts(None)
     async with (
         quorum.open_replica("a", Book(), **options) as replica,

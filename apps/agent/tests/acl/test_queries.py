@@ -17,7 +17,8 @@ from catalog_agent.features.queries import (
     QueryExecution,
     QueryService,
 )
-from tests.catalog.node.access.test_authorizer import INSTANCES, ROOT
+from tests.catalog.node.access.conftest import ROOT
+from tests.catalog.node.access.test_authorizer import INSTANCES
 from tests.catalog.node.access.test_operations import has_node
 
 

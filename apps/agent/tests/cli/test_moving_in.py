@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from io import BytesIO
 from pathlib import Path
+from typing import Any
 from zipfile import ZipFile
 
 import httpx
@@ -72,7 +73,7 @@ def start_old(old: Path, tmp_path: Path):
     return start_old
 
 
-async def fill(put) -> tuple[dict, dict]:
+async def fill(put) -> tuple[dict[str, Any], dict[str, Any]]:
     """Write one item of each kind to the old cluster; return the tokens of a service and a node."""
     await put("kv/app/config?flags=7", content=b"\x00\xff")
     await put("acl/policy", json={"Name": "app", "Rules": 'key_prefix "app/" { policy = "read" }'})

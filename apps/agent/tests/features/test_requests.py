@@ -46,3 +46,14 @@ def test_only_the_firing_of_an_event_may_not_be_repeated():
 
     assert [False, True, True, True] == [one.repeatable for one in offers]
     assert all(one.any_datacenter for one in offers)
+
+
+async def test_a_blocking_query_for_events_gets_its_full_wait(autojump_clock):
+    """No timeout of the connection ends it earlier."""
+    async with (
+        open_cluster(AgentRegistry, application=equip, servers=1, clients=0) as cluster,
+        cluster.connect("s1") as client,
+    ):
+        before, begun = await client.call(UserEvents.list), trio.current_time()
+        assert before == await client.call(UserEvents.list, after=before.index, wait=20.0)
+        assert 20 <= trio.current_time() - begun < 21

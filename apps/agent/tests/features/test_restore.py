@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from random import Random
+from typing import Any
 
 import pytest
+import trio
 from attrs import Factory, define, evolve, frozen
 
 import quorum
@@ -19,11 +21,13 @@ from catalog.registry.keys.part import LOCK_DELAYED, Keys
 from catalog.registry.services.part import Services
 from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import SessionRecord
+from catalog.testing import open_cluster
+from catalog_agent import snapshots
 from catalog_agent.features import restores
 from catalog_agent.features.history import History
 from catalog_agent.features.history.part import Leader
 from catalog_agent.features.restores import MALFORMED, Restores
-from catalog_agent.registry import AgentRegistry
+from catalog_agent.registry import AgentRegistry, equip
 from quorum.batteries import Table
 from tests.catalog.registry.services.steps import instances, refusal
 from tests.catalog.stores import Store
@@ -71,10 +75,10 @@ def test_everything_is_as_it_was_and_counts_as_written_now(old, new):
     assert (b"1", at) == (get(new, "a").value, get(new, "a").modify_index)
     assert get(new, "c") is None
     (web,) = instances(new, "web")
-    indexed = web, web.node, web.service, *web.checks
+    indexed: tuple[Any, ...] = web, web.node, web.service, *web.checks
     assert {(at, at)} == {(one.create_index, one.modify_index) for one in indexed}
     assert ("s", 1) == (get(new, "lock").session, get(new, "lock").lock_index)
-    reads = [(Keys.get, key) for key in ("a", "c", "deleted")]
+    reads: list[Any] = [(Keys.get, key) for key in ("a", "c", "deleted")]
     reads += [(Services.lookup, "web"), (Services.lookup, "db"), (Sessions.get, "s")]
     for read in (*reads, (Keys.names,), (Services.nodes,), (Services.names,)):
         assert at == new.read(*read).index, read
@@ -298,3 +302,19 @@ def test_a_restore_that_fails_at_its_end_changes_nothing(new):
 
     assert get(new, "c")
     assert 0 == same.state.granted == len(same.state.leases)
+
+
+async def test_a_restored_backup_is_corrected_within_seconds(autojump_clock):
+    """It has an instance that has ended and a node that has failed, and lacks a new instance."""
+    async with open_cluster(AgentRegistry, application=equip, servers=1, clients=2) as cluster:
+        server, first, second = (cluster.nodes[one] for one in ("s1", "c1", "c2"))
+        await first.register(Service("web", "ended"))
+        await second.register(Service("web", "failed"))
+        _, backup = await snapshots.save(server)
+        await first.deregister("ended")
+        await first.register(Service("web", "new"))
+        await cluster.crash("c2")
+        await trio.sleep(20)
+        await snapshots.restore(server, backup)
+        await trio.sleep(5)
+        assert ["new"] == [one.service.id for one in (await server.lookup("web")).instances]

@@ -13,7 +13,7 @@ until the next probe. Results older than `RESULT_SECONDS` are ignored, except th
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cache
 from hashlib import blake2b
 from logging import DEBUG, WARNING
@@ -205,6 +205,4 @@ def _encoded(value: object) -> bytes:
     return cbor2.dumps(_form_of(type(value)).plain(value))
 
 
-@cache
-def _form_of(kind: type) -> quorum.Form:
-    return quorum.Form(kind)
+_form_of: Callable[[type], quorum.Form] = cache(quorum.Form)

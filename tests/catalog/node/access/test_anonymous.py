@@ -106,7 +106,7 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
                 logged.append(found.command.name)
             return run(found, caller, *rest)
 
-        machine._run = note
+        machine._run = note  # type: ignore[method-assign]
         for path, part in parts_of(Registry):
             way = reduce(lambda whole, name: whole.part(attrgetter(name)), path, client)
             for one in calls_of(part, listed):

@@ -12,7 +12,7 @@ from catalog import connect
 from catalog.callers import READ
 from catalog.cluster.membership import Membership
 from catalog.config.access import AccessConfig
-from catalog.errors import AccessDisabled, PermissionDenied, Refusal, Refused, TokenNotFound
+from catalog.errors import AccessDisabled, PermissionDenied, Refusal, TokenNotFound
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.node.access.server import AccessServer
 from catalog.node.local.registrar import Registrar
@@ -25,7 +25,7 @@ from catalog.registry.services.values import Service
 from catalog.registry.sessions.part import Sessions
 from catalog.registry.sessions.values import SessionRecord
 from catalog.registry.steps import PutKey, ReadKey
-from catalog.registry.transactions import Transactions
+from catalog.registry.transactions import Aborted, Transactions
 from catalog.servers.options import ReadOptions
 from tests.catalog.node.access.conftest import ROOT, create
 
@@ -139,7 +139,7 @@ async def test_a_transaction_with_a_forbidden_step_does_nothing(agent, root):
     """The result says which step it was."""
     user = await user_with(agent, WRITE_A)
 
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(Aborted) as refused:
         await user.transact([PutKey("a/1", b""), PutKey("b", b"")])
 
     assert [one.code for one in refused.value.outcome.parts] == ["", Refusal.DENIED]

@@ -129,7 +129,7 @@ async def outcome_of(one: Case, catalog: Any) -> tuple[bool, str]:
 class World:
     """A server with the data of `cases`, and a client of its port."""
 
-    CASES: ClassVar = [*cases_of(cases)]
+    CASES: ClassVar[list[tuple[Any, str]]] = [*cases_of(cases)]
     DATA: ClassVar = cases.DATA
     MARKS: ClassVar = cases.MARKS
     DISRUPTIVE: ClassVar[tuple[str, ...]] = cases.DISRUPTIVE
@@ -149,8 +149,8 @@ class World:
 
     async def state(self) -> list[object]:
         reads = [case(Keys.items), case(Services.node, "node-x"), case(Sessions.all)]
-        reads += map(case, (Tokens.tokens, Tokens.policies, Tokens.roles, Settings.autopilot))
-        reads += map(case, (Registrar.checks, Registrar.services))
+        reads += [case(Tokens.tokens), case(Tokens.policies), case(Tokens.roles)]
+        reads += [case(Settings.autopilot), case(Registrar.checks), case(Registrar.services)]
         root = self.agent.with_token("root")
         return [getattr(found := await one.send(root), "value", found) for one in reads]
 

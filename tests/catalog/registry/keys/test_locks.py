@@ -23,6 +23,7 @@ from catalog.registry.steps import (
     RegisterCheck,
     RegisterNode,
     Release,
+    Step,
 )
 from tests.catalog.registry.steps import health, write
 from tests.catalog.stores import Store
@@ -139,7 +140,7 @@ def test_a_session_may_take_its_keys_along(held: Store) -> None:
         DeregisterCheck("n1", "serfHealth"),
     ],
 )
-def test_a_session_ends_with_its_node_or_checks(held: Store, end: object) -> None:
+def test_a_session_ends_with_its_node_or_checks(held: Store, end: Step) -> None:
     """Its locks are freed if it is destroyed, its node is gone, or a check is critical or gone."""
     write(held, end)
 

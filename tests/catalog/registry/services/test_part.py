@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from catalog.errors import Refusal
 from catalog.callers import needs_of
+from catalog.errors import Refusal
 from catalog.registry.services.checks import Status, TtlCheck
 from catalog.registry.services.part import (
     CHECK_TAKEN,
@@ -315,7 +315,7 @@ def test_registering_again_notifies_only_for_changed_checks(store: Store) -> Non
 def test_a_comparison_that_fails_changes_nothing(store: Store) -> None:
     """Each command may name the index that it expects to replace."""
     before, plain = store.snapshot(), Service("web", "w")
-    for *command, cas in (
+    for command, *arguments, cas in (
         (Services.register_node, Node("n1", "h"), 9),
         (Services.register_node, Node("n1", "h"), 0),
         (Services.deregister_node, "n1", 9),
@@ -324,7 +324,7 @@ def test_a_comparison_that_fails_changes_nothing(store: Store) -> None:
         (Services.deregister_service, "n1", "w", 9),
         (Services.deregister_check, "n1", "c", 9),
     ):
-        assert Refusal.CONFLICT == refusal(store, *command, cas=cas)
+        assert Refusal.CONFLICT == refusal(store, command, *arguments, cas=cas)
 
     assert before == store.snapshot()
     assert refusal(store, Services.register_service, "n1", plain, cas=3) is None
@@ -443,7 +443,7 @@ def test_a_sync_takes_a_check_from_another_service_only_with_its_permission(stor
     """So two services of an agent can swap the IDs of their checks, in any order."""
     arguments = {"node": "n1", "service": DB, "checks": (UP,)}
     wanted = needs_of(Services.sync, store.state.services, arguments)
-    store.do(Services.sync, **arguments)
+    store.do(Services.sync, "n1", service=DB, checks=(UP,))
 
     assert ["db", "web"] == [need.name for need in wanted]
     assert ((), (UP,)) == (only(store).checks, instances(store, "db")[0].checks)

@@ -157,7 +157,7 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Upd
 
 async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update, None]:
     """Yield all services, nodes or checks, and again whenever one of them changes."""
-    reads: dict[str, Any] = {
+    reads: dict[str, Callable[..., Awaitable[catalog.Reply[Any]]]] = {
         "services": Lookups.services,
         "nodes": Lookups.nodes,
         "checks": Lookups.checks,

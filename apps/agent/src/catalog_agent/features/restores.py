@@ -139,8 +139,9 @@ def _replace(whole: Any, new: Any, shift: float) -> None:
 
 def _parts_in(part: object) -> Iterator[object]:
     """Yield all that an object has in its fields, and then the object. Rows are left out."""
-    if attrs.has(type(part)) and not isinstance(part, Table):
-        for name in attrs.fields_dict(type(part)):
+    kind = type(part)
+    if attrs.has(kind) and not isinstance(part, Table):
+        for name in attrs.fields_dict(kind):
             yield from _parts_in(getattr(part, name))
     yield part
 

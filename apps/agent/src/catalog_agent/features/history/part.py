@@ -170,7 +170,9 @@ class History:
         whole, may_read, head, found = registry(), caller().may_read, self.heads.get(""), []
         for session in whole.sessions.rows.scan().values():
             timer = whole.sessions.timers.by_name.get(session.id)
-            ends = head and timer and round((timer.due + timer.then) * 1000) + head.offset_ms
+            ends = None
+            if head is not None and timer is not None:
+                ends = round((timer.due + timer.then) * 1000) + head.offset_ms
             for key in whole.keys.entries.where("session", session.id):
                 if may_read("key", key) and may_read("session", session.node):
                     began = self.acquired.get(key)

@@ -86,12 +86,13 @@ class QueryExecution:
 
         """
         node = self._node
-        reply: Reply[QueryResult | None]
         order = {"near": near, "address": address, "agent": agent or node.name}
         if node.server is None:
             method = QueryExecution.execute
-            reply = await self._calls.ask(caller, method, name, options, forward=forward, **order)
-            return reply
+            answer: Reply[QueryResult | None] = await self._calls.ask(
+                caller, method, name, options, forward=forward, **order
+            )
+            return answer
         reply = await node.server.servers.query(options, Queries.select, name, **order)
         if reply.value is None:
             return reply
