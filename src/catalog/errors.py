@@ -145,7 +145,7 @@ class NoPath(Unavailable):
 PermissionDenied: TypeAlias = Denied
 """The caller's token does not permit the call; `catalog acl explain` shows which rule decided."""
 
-NO_TOKEN = "ACL not found"
+NO_TOKEN = "ACL not found"  # noqa: S105 - a message
 """Ends the text of `TokenNotFound`, as in Consul."""
 DISABLED = "ACL support disabled"
 """The text of `AccessDisabled`, as in Consul."""

@@ -18,7 +18,6 @@ dead process alive.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from logging import WARNING
 from typing import Any, Final, Generic, TypeVar
 
 import attrs
@@ -27,7 +26,6 @@ from attrs import Factory, define, frozen
 import quorum
 from catalog.callers import needs
 from catalog.errors import Refusal, Refused
-from catalog.log import log_event
 from catalog.registry.calls import announce, registry
 from catalog.registry.timers import Timers
 from quorum.batteries import Table
@@ -36,8 +34,6 @@ Row = TypeVar("Row")
 
 NOT_HELD: Final = "not held"
 """The code of the refusal for a change of a row that is gone, or that its block has lost."""
-RETRY_SECONDS: Final = 10.0  # part of the replicated behaviour: it must not change
-"""If the registry's reaction to the expiry of a row fails, the row stays for this time."""
 
 
 @frozen
@@ -148,16 +144,7 @@ class KeptTable(quorum.Expiring, Generic[Row]):
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        for holder in self.timers.take_due():
-            try:
-                self._end_hold(holder)
-            except (MemoryError, RecursionError, ImportError, OSError):
-                raise  # other servers may not have this error
-            except Exception as error:  # noqa: BLE001 - it must not keep the other rows alive
-                text = "row %(key)r cannot expire: %(error)s"
-                key = self.holds[holder].key
-                log_event(WARNING, "expiry_refused", text, key=key, error=repr(error))
-                self.timers.start(holder, RETRY_SECONDS)
+        self.timers.end_due(self._end_hold, lambda holder: f"row {self.holds[holder].key!r}")
 
     def _end_hold(self, holder: str) -> None:
         if (hold := self.holds.get(holder)) is None:

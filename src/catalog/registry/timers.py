@@ -8,12 +8,19 @@ holder thus has half of its time to renew it. A holder that renews in the first 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from logging import WARNING
 from math import inf, nextafter
+from typing import Final
 
 from attrs import Factory, define, frozen
 
+from catalog.log import log_event
 from catalog.registry.calls import now
 from quorum.batteries import Table
+
+RETRY_SECONDS: Final = 10.0  # part of the replicated behaviour: it must not change
+"""If the registry's reaction to an expiry fails, that is tried again after this time."""
 
 
 @frozen
@@ -63,3 +70,21 @@ class Timers:
                 self.stop(name)
                 names.append(name)
         return names
+
+    def end_due(self, end: Callable[[str], object], describe: Callable[[str], str]) -> None:
+        """Call `end` for each deadline that has passed. One that fails does not delay the others.
+
+        `end` must undo its writes if it raises, as a command does. `describe` names a deadline's
+        subject for the log, because the name itself may be a secret.
+        """
+        for name in self.take_due():
+            try:
+                end(name)
+            except (MemoryError, RecursionError, ImportError, OSError):
+                raise  # other servers may not have this error
+            except Exception as error:  # noqa: BLE001 - it comes from the application's reaction
+                text = "%(subject)s cannot expire: %(error)s"
+                log_event(
+                    WARNING, "expiry_refused", text, subject=describe(name), error=repr(error)
+                )
+                self.start(name, RETRY_SECONDS)

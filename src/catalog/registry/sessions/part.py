@@ -12,8 +12,8 @@ from typing import Final
 from attrs import Factory, define
 
 import quorum
-from catalog.errors import Refusal, Refused
 from catalog.callers import WRITE, Need, needs
+from catalog.errors import Refusal, Refused
 from catalog.registry.calls import Reply, announce, now, registry, reply, written
 from catalog.registry.indexes import index_of, note_change, note_end
 from catalog.registry.services.checks import Status
@@ -110,8 +110,7 @@ class Sessions(quorum.Expiring):
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        for session in self.timers.take_due():
-            self.destroy(session)
+        self.timers.end_due(self.destroy, lambda id: f"a session on {self.rows[id].node!r}")
 
     def _on_node_removed(self, node: str) -> None:
         for session in self.rows.where("node", node):

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import pytest
 import trio
+from attrs import define
 
+from catalog import Node, Registry
+from catalog.parts import Services, SessionRecord, Sessions
 from catalog.testing import open_cluster
+from tests.catalog.stores import Store
 
 
 async def test_sessions_that_come_one_right_after_the_other_all_expire(autojump_clock):
@@ -40,3 +44,23 @@ async def test_a_session_outlasts_the_time_without_a_leader(autojump_clock, serv
 
         assert await node.renew_session(session)
         assert (await node.get("k")).session == session
+
+
+@define
+class Touchy(Registry):
+    def _on_session_ended(self, session: SessionRecord) -> None:
+        if session.name == "bad":
+            raise KeyError("a fault of the application")
+
+
+def test_a_faulty_reaction_to_one_session_does_not_keep_the_others_alive(caplog):
+    """Their locks would never become free."""
+    store = Store(Touchy())
+    store.do(Services.register_node, Node("n", "10.0.0.1"))
+    for name in ("bad", "good"):
+        store.do(Sessions.create, SessionRecord(name, "n", name, ttl=10.0, node_checks=()))
+    for _ in range(2):
+        store.pass_time(10)
+
+    assert ["bad"] == [one.name for one in store.read(Sessions.all).value]
+    assert "a session on 'n' cannot expire" in caplog.text
