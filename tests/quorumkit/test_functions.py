@@ -43,6 +43,7 @@ def test_the_kind_of_a_function_is_seen_through_what_wraps_it(function: Any) -> 
     ids=["usual", "variadic", "keywords"],
 )
 def test_a_binder_agrees_with_inspect(function):
+    """It gives the same arguments, and refuses the same calls."""
     signature = inspect.signature(function)
     for count, names in product(range(4), ("", "a", "b", "ba", "c", "cab", "ad")):
         args, kwargs = range(10, 10 + count), {name: name for name in names}

@@ -22,6 +22,7 @@ from attrs import define, evolve, frozen
 
 import quorum
 import rumor
+from catalog.callers import WRITE, Caller, Need, needs
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.bootstrap_task import (
@@ -46,7 +47,6 @@ from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.log import log_event
 from catalog.members import KeyAction, KeysReport, Member, Role
-from catalog.callers import WRITE, Caller, Need, needs
 from catalog.port import offers
 from catalog.port.network import Network
 from quorumkit.cluster_ids import split_id, succeeds

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 import quorum
+from catalog.callers import READ, UNRESTRICTED, WRITE, Caller, Need, needs
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.leader_task import check_leader
 from catalog.cluster.members import KnownAgents
@@ -23,7 +24,6 @@ from catalog.cluster.status import AgentStatus
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.errors import Indeterminate, NoLeader, NoServers, ServersNeeded, Unavailable
-from catalog.callers import READ, UNRESTRICTED, WRITE, Caller, Need, needs
 from catalog.port.connections import Connections
 from catalog.port.offers import call_of, offered
 from quorumkit.addresses import Address

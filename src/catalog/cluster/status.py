@@ -12,12 +12,12 @@ import trio
 from attrs import Factory, define, evolve
 
 import quorum
+from catalog.callers import READ, Caller, Need, needs
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
 from catalog.log import log_event
 from catalog.members import AgentDetails, AgentInfo, Role
-from catalog.callers import READ, Caller, Need, needs
 from catalog.port.offers import offered
 from quorumkit.addresses import format_address
 

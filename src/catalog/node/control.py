@@ -7,8 +7,8 @@ from typing import Final, Protocol, TypeAlias
 
 import trio
 
-from catalog.errors import ConfigError
 from catalog.callers import READ, WRITE, Caller, Need, needs
+from catalog.errors import ConfigError
 from catalog.port.offers import offered
 from catalog.statistics import Monitored
 

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
+from catalog.callers import Caller, needs
 from catalog.errors import CatalogError, NoServers, Unavailable
 from catalog.limits import NAME_CHARS_MAX
-from catalog.callers import Caller, needs
 from catalog.node.gossip_services.results import FINDERS, union
 from catalog.node.gossip_services.view import EVERYTHING, FINGERPRINTS, SERVICES, GossipView, Topic
 from catalog.port.offers import offered

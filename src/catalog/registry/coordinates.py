@@ -10,8 +10,8 @@ from attrs import Factory, define, field, frozen
 
 import quorum
 import rumor
-from catalog.limits import check_name, check_number, check_optional_name, each_of
 from catalog.callers import WRITE, Caller, Need, needs
+from catalog.limits import check_name, check_number, check_optional_name, each_of
 from catalog.registry.calls import Reply, now, registry, reply
 from catalog.registry.indexes import index_of, note_change
 from catalog.registry.services.values import Instance, NodeCheck, NodeView

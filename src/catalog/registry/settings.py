@@ -5,8 +5,8 @@ from __future__ import annotations
 from attrs import Factory, define
 
 import quorum
-from catalog.config.autopilot import ActiveAutopilotConfig, AutopilotConfig
 from catalog.callers import READ, WRITE, Need, needs
+from catalog.config.autopilot import ActiveAutopilotConfig, AutopilotConfig
 from catalog.registry.calls import check_cas, written
 from quorum.batteries import Table
 

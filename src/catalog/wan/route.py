@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import trio
 
+from catalog.callers import WRITE, Caller, Need, needs
 from catalog.cluster.keyring import change_keys, need_for_keys
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.wan_names import wan_name
@@ -30,7 +31,6 @@ from catalog.errors import (
     Unavailable,
 )
 from catalog.members import KeyAction, KeysReport
-from catalog.callers import WRITE, Caller, Need, needs
 from catalog.port.connections import Connections
 from catalog.port.network import REGISTRY, join_streams
 from catalog.port.offers import AgentCall, call_of, offered

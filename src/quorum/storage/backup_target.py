@@ -49,7 +49,7 @@ def raise_if_saved_beside(path: Path, target: Path) -> None:
 
 
 def is_of_registry(source: Source) -> bool:
-    """Return whether a registry of release 0.5 or before has written this file by its own method."""
+    """Return whether a registry of release 0.5 or before has written this file in its format."""
     return source.read_at(len(_REGISTRY_MAGIC), 0) == _REGISTRY_MAGIC
 
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import trio
 
-from catalog.errors import NoLeader, Refused
 from catalog.callers import Caller
+from catalog.errors import NoLeader, Refused
 from catalog.port.offers import Offers, offered
 from catalog.port.serving import Serving
 from catalog.registry.calls import Reply

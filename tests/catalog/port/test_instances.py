@@ -21,6 +21,7 @@ def instance(name, index=1):
 
 
 def test_only_the_instances_that_have_changed_are_decoded_again():
+    """Successive replies share the others."""
     same = instance("a")
     replies = [Reply(View(n, "web", (same, instance("b", n))), n, age=0.5) for n in (1, 2)]
     bodies = [encode_result(OFFER, reply) for reply in replies]
@@ -31,6 +32,7 @@ def test_only_the_instances_that_have_changed_are_decoded_again():
 
 
 def test_only_the_instances_that_have_changed_are_encoded_again():
+    """The others keep their bytes."""
     same = instance("a")
     first, second = (instances.encode_instances("web", (same, instance("b", n))) for n in (1, 2))
     assert first[0] is second[0]
@@ -39,6 +41,7 @@ def test_only_the_instances_that_have_changed_are_encoded_again():
 
 @pytest.mark.parametrize("limit", ["SERVICES_MAX", "BYTES_MAX"])
 def test_what_is_kept_is_limited(monkeypatch, limit):
+    """The limits count services and bytes."""
     monkeypatch.setattr(instances, limit, 2)
     for name in "abcde":
         instances.encode_instances(name, (instance("a"),))

@@ -156,6 +156,7 @@ def test_reads_fail_once_the_result_is_too_large(full: Store) -> None:
 
 
 def test_without_values_only_a_failure_has_parts(store):
+    """A success needs no outcome for each step."""
     done = store.do(Transactions.apply, (PutKey("k", b"v"),), values=False)
     assert (done.ok, done.parts) == (True, ())
     assert store.do(Transactions.apply, (ExpectAbsent("k"),), values=False).code == "conflict"

@@ -12,10 +12,10 @@ from attrs import define, field
 from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
 from catalog import AgentConfig
+from catalog.callers import UNRESTRICTED
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers, Overloaded
 from catalog.members import MemberHealth, Role
-from catalog.callers import UNRESTRICTED
 from catalog.operator import AgentStatus, Membership, Operator, Wan
 from catalog.port.connections import NO_SERVER, Connections
 from catalog.port.errors import ConnectionLost, Unreachable

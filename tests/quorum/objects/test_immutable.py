@@ -39,6 +39,7 @@ class Book(Guarded):
 
 
 async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monkeypatch):
+    """Repeated reads share one encoding."""
     encoded, encode = [], CommandMethod.encode_query_answer
 
     def counted(*args):
@@ -66,6 +67,7 @@ async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monke
 
 
 def test_only_the_very_same_fields_have_the_same_answer():
+    """An equal value of another type does not count."""
     answers, lines = LastAnswers(), ("one",)
     answers.keep(b"call", Page(lines, 1), b"answer")
     assert answers.answer_for(b"call", Page(lines, 1)) == b"answer"
@@ -75,11 +77,13 @@ def test_only_the_very_same_fields_have_the_same_answer():
 
 
 def test_a_result_that_can_change_is_never_shared():
+    """Each reader gets its own list."""
     answers = LastAnswers()
     assert answers.decode(b"call", list, b"12") is not answers.decode(b"call", list, b"12")
 
 
 def test_the_oldest_answers_are_forgotten():
+    """An answer above the limit is not kept at all."""
     answers, page = LastAnswers(), Page(())
     answer = bytes(immutable.KEPT_BYTES_MAX // 3)
     for call in (b"a", b"b", b"b", b"b", b"c"):

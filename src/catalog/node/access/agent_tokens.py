@@ -13,11 +13,11 @@ from typing import Final
 
 import trio
 
+from catalog.callers import WRITE, Caller, Need, needs
 from catalog.config.access import AccessConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import DISABLED, AccessDisabled, CatalogError
 from catalog.log import log_event
-from catalog.callers import WRITE, Caller, Need, needs
 from catalog.port.offers import offered
 
 FILE: Final = "tokens.json"

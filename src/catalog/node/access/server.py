@@ -20,6 +20,7 @@ import trio
 from attrs import evolve
 
 import quorum
+from catalog.callers import Caller
 from catalog.cluster.leader_task import RETRY_SECONDS, repeat_while_leading
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.operator import Operator
@@ -33,7 +34,6 @@ from catalog.errors import (
     Refused,
 )
 from catalog.log import log_event
-from catalog.callers import Caller
 from catalog.port.connections import Connections
 from catalog.port.offers import CALLER_ADDRESS, AgentCall, call_of, offered
 from catalog.registry.access.authorizer import Authorizer

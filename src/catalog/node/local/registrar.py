@@ -16,11 +16,11 @@ from typing import Final
 import trio
 from attrs import evolve
 
+from catalog.callers import READ, WRITE, Caller, Need, needs
 from catalog.cluster.membership import Membership
 from catalog.errors import CatalogError, NoLeader, NoServers, NotRegistered, PermissionDenied
 from catalog.limits import clip
 from catalog.log import log_event
-from catalog.callers import READ, WRITE, Caller, Need, needs
 from catalog.node.gossip_services.publisher import RecordPublisher
 from catalog.node.gossip_services.view import GossipView
 from catalog.node.local.anti_entropy import REFUSALS, AntiEntropy

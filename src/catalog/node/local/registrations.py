@@ -20,10 +20,10 @@ from math import inf
 
 from attrs import Factory, define, evolve, field, frozen
 
+from catalog.callers import WRITE, Caller, Need
 from catalog.errors import NotRegistered
 from catalog.log import log_event
 from catalog.members import Role
-from catalog.callers import WRITE, Caller, Need
 from catalog.node.local.health import CheckRun
 from catalog.node.local.persistence import CheckResult, SavedCheck, SavedRegistrations
 from catalog.node.reconcile import SERVERS

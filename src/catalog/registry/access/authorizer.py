@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from attrs import Factory, define, field
 
+from catalog.callers import READ, Access, Caller, Need
 from catalog.errors import PermissionDenied
 from catalog.log import log_event
-from catalog.callers import READ, Access, Caller, Need
 from catalog.registry.access.audit import Audit, Request
 from catalog.registry.access.permissions import Permissions
 from catalog.registry.access.values import ANONYMOUS, Bearer

@@ -16,8 +16,8 @@ from typing import Any, Final, NoReturn, TypeVar
 from attrs import Factory, define
 
 import quorum
-from catalog.errors import DISABLED, IN_PRIMARY, NO_TOKEN, PermissionDenied, Refusal, Refused
 from catalog.callers import HIDDEN, MANAGE, READ, UNRESTRICTED, Caller, Need, needs
+from catalog.errors import DISABLED, IN_PRIMARY, NO_TOKEN, PermissionDenied, Refusal, Refused
 from catalog.registry.access.audit import Request
 from catalog.registry.access.authorizer import Authorizer, CheckedCaller
 from catalog.registry.access.values import (

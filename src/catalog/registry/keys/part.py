@@ -21,8 +21,8 @@ from typing import Final
 from attrs import Factory, define, frozen
 
 import quorum
-from catalog.errors import Refused
 from catalog.callers import READ, WRITE, Need, needs
+from catalog.errors import Refused
 from catalog.registry.calls import Reply, announce, check_cas, now, reply
 from catalog.registry.indexes import index_of, note_change
 from catalog.registry.keys.values import KeyValue, check_deletion, check_key, check_write

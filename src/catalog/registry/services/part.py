@@ -13,8 +13,8 @@ from typing import Final, TypeAlias
 from attrs import define
 
 import quorum
-from catalog.errors import Refusal, Refused
 from catalog.callers import WRITE, Caller, Need, needs
+from catalog.errors import Refusal, Refused
 from catalog.registry.calls import Reply, caller, check_cas, now, reply
 from catalog.registry.coordinates import nearest_first
 from catalog.registry.indexes import index_of

@@ -110,7 +110,7 @@ class Sessions(quorum.Expiring):
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        self.timers.end_due(self.destroy, lambda id: f"a session on {self.rows[id].node!r}")
+        self.timers.end_due(self.destroy, lambda one: f"a session on {self.rows[one].node!r}")
 
     def _on_node_removed(self, node: str) -> None:
         for session in self.rows.where("node", node):

@@ -12,6 +12,7 @@ import enum
 from attrs import field, frozen
 from attrs.validators import instance_of
 
+from catalog.callers import Caller
 from catalog.limits import (
     INTERVAL_SECONDS_MIN,
     check_name,
@@ -22,7 +23,6 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.callers import Caller
 from catalog.registry.services.checks import GOSSIP_CHECK
 
 LOCK_DELAY_SECONDS_MAX = 60.0

@@ -2,8 +2,8 @@
 
 import trio
 
-from catalog.config.access import AccessConfig
 from catalog.callers import UNRESTRICTED
+from catalog.config.access import AccessConfig
 from catalog.node.access.agent_tokens import AgentToken, AgentTokens
 
 PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS

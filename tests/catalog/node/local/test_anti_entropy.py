@@ -9,10 +9,10 @@ import pytest
 import trio
 from attrs import evolve
 
+from catalog.callers import UNRESTRICTED as ANYONE
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, Indeterminate, NoLeader, NotRegistered
 from catalog.limits import META_VALUE_CHARS_MAX
-from catalog.callers import UNRESTRICTED as ANYONE
 from catalog.node.local.persistence import RegistrationFiles, open_registration_files
 from catalog.node.local.registrar import Registrar
 from catalog.registry.services.checks import Status, TcpCheck, TtlCheck

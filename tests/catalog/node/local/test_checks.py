@@ -11,8 +11,8 @@ import trio
 from attrs import evolve
 
 from catalog import HttpCheck, Service, Status, TcpCheck
-from catalog.errors import NoLeader
 from catalog.callers import UNRESTRICTED as ANYONE
+from catalog.errors import NoLeader
 from catalog.node.local.checks import CheckRunner
 from tests.catalog.node.local.unreliable import Catalog, registrar_for
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.errors import Refusal
 from catalog.callers import needs_of
+from catalog.errors import Refusal
 from catalog.registry.services.checks import Status
 from catalog.registry.services.part import Services
 from catalog.registry.services.values import Node, Service
