@@ -297,6 +297,7 @@ async def test_a_class_that_checks_nobody_needs_no_barrier(monkeypatch):
 
 async def test_a_server_that_lags_lets_nobody_in_after_the_checks_have_begun(autojump_clock):
     """Its write needs no barrier, so it fails in the log."""
+
     async def enter(door):
         with pytest.raises(Denied, match="just begun to check"):
             await door.with_token(EVA).do(Door.enter)
