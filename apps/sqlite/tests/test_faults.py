@@ -290,6 +290,25 @@ def test_a_server_keeps_its_turn_through_its_own_work_unless_that_never_ends(tmp
         assert db.execute("SELECT * FROM t").fetchall() == [(survivor,)]
 
 
+def test_a_server_that_is_catching_up_does_not_blame_the_majority(tmp_path):
+    """That would send its operator to the network, or to a recovery."""
+    with Cluster(tmp_path, faults="stalled_apply") as cluster:
+        db, behind = cluster.connect("ann"), cluster.connect("cem", timeout=0)
+        db.execute("CREATE TABLE t (a)")
+        assert behind.execute("SELECT * FROM t").fetchall() == []
+        (stalled := cluster.path("cem").with_name("stalled")).touch()
+        db.execute("INSERT INTO t VALUES (1)")
+
+        def is_said_to_catch_up() -> bool:
+            with pytest.raises(sqlite3.OperationalError, match="locked"):
+                behind.execute("SELECT * FROM t")
+            return "is catching up" in reason(behind)
+
+        wait_until(is_said_to_catch_up)
+        stalled.unlink()
+        assert cluster.connect("cem").execute("SELECT * FROM t").fetchall() == [(1,)]
+
+
 def test_a_damaged_page_is_repaired_from_another_server(tmp_path):
     """A changed digit is not read, and does not spread when its server writes to that page."""
     with Cluster(tmp_path, faults="power_cuts") as cluster:  # it makes frequent checkpoints

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import pwd
 import sqlite3
+import subprocess
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -64,6 +66,21 @@ def test_the_group_of_the_directory_may_write_also_after_a_restart(site):
     assert write_as_other_user(site) == "stored"
     restart(site)
     assert write_as_other_user(site) == "stored"
+
+
+@needs_root
+def test_the_unit_takes_over_the_files_of_root_and_keeps_the_group_of_others(tmp_path):
+    """Otherwise each start would undo the guide's `chgrp`."""
+    user, restored, shared = pwd.getpwnam("nobody"), tmp_path / "restored", tmp_path / "shared"
+    restored.touch()
+    shared.touch()
+    os.chown(shared, user.pw_uid, 8500)
+    unit = (ROOT / "apps" / "sqlite" / "deploy" / "quorum-sqlite@.service").read_text()
+    command = unit.partition("ExecStartPre=+")[2].splitlines()[0]
+    command = command.replace("shop:", "nobody:").replace("/var/lib/shop", str(tmp_path))
+    subprocess.run(command.split(), check=True)
+    assert (restored.stat().st_uid, restored.stat().st_gid) == (user.pw_uid, user.pw_gid)
+    assert shared.stat().st_gid == 8500
 
 
 @needs_root

@@ -457,6 +457,11 @@ def _wanted_members(
     """Return the members to ask for, or raise `ValueError` if the change does not fit them."""
     if old is not None and old == new and old in members.everyone:
         return attrs.evolve(members, addresses=[(old, address)] if address else [])
+    if old in members.everyone and new in members.everyone:
+        raise ValueError(
+            f"the members are {', '.join(members.everyone)}, so {new} has joined already. When it "
+            f"is ready, complete the exchange with `quorum members SERVERS remove {old}`"
+        )
     if (old is not None and old not in members.everyone) or new in members.everyone:
         raise ValueError(
             f"the members are {', '.join(members.everyone)}; a server that is removed must be "

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 from logging import ERROR, WARNING
+from math import inf
 from time import perf_counter
 
 import trio
@@ -86,6 +87,8 @@ class SnapshotTaker:
         """See `Statistics.why_not_saved`."""
         self._pause = RETRY_SECONDS_MIN
         """Seconds to wait after the next failure."""
+        self._retry_at = -inf
+        """The end of the present pause, on trio's clock."""
         self._served: list[Waiter] = []
         """Callers of `request` whose snapshot is being saved."""
         self._waiters: list[Waiter] = []
@@ -207,7 +210,7 @@ class SnapshotTaker:
         except SnapshotFailed as error:
             await self._fail(mark, error)
             return
-        self._pause, self.why_not_saved = RETRY_SECONDS_MIN, ""
+        self._pause, self._retry_at, self.why_not_saved = RETRY_SECONDS_MIN, -inf, ""
         self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
         is_full = self._storage.is_full
@@ -239,18 +242,21 @@ class SnapshotTaker:
         """Report a failure; after a pause, or on request, the core orders the next snapshot."""
         self._counters.snapshots_not_saved += 1
         self.why_not_saved = str(error)
-        pause, self._pause = self._pause, min(2 * self._pause, RETRY_SECONDS_MAX)
-        log_event(
-            ERROR,
-            "snapshot_not_saved",
-            "%(error)s; the next attempt is in %(pause)d s",
-            index=mark.index,
-            error=str(error),
-            pause=pause,
-        )
+        # An attempt that was requested during a pause is not logged, and does not lengthen it.
+        if trio.current_time() >= self._retry_at:
+            self._retry_at = trio.current_time() + self._pause
+            pause, self._pause = self._pause, min(2 * self._pause, RETRY_SECONDS_MAX)
+            log_event(
+                ERROR,
+                "snapshot_not_saved",
+                "%(error)s; the next attempt is in %(pause)d s at the latest",
+                index=mark.index,
+                error=str(error),
+                pause=pause,
+            )
         while self._served:
             self._served.pop().fail(SnapshotFailed(*error.args))
-        with trio.move_on_after(pause):
+        with trio.move_on_at(self._retry_at):
             await self._requested.wait()
         self.schedule.ended(is_saved=False)
         # Without a request, the core would try again only after another entry.

@@ -373,6 +373,8 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
                 await trio.sleep(0.05)
     assert await run("a", "remove", "x") == 1
     assert "must be one of them" in capsys.readouterr().err
+    assert await run("a", "replace", "b", "d", servers.at["d"]) == 1
+    assert "`quorum members SERVERS remove b`" in capsys.readouterr().err
     assert await run("d", "list") == 0
     assert [line[0] for line in capsys.readouterr().out.splitlines()] == ["a", "b", "d"]
     assert await run("a", "add", "e", "127.0.0.1:1") == 0

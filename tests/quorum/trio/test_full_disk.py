@@ -285,6 +285,25 @@ async def test_a_machine_on_disk_may_put_off_its_sync(tmp_path):
         assert await ann.take_snapshot()
 
 
+async def test_requested_snapshots_that_fail_are_logged_once_in_a_pause(autojump_clock, caplog):
+    """They do not lengthen the pause either, so the time that the log names is true."""
+
+    class Unsaved(Counter):
+        def snapshot(self):
+            raise OSError("no room")
+
+    storage, links = journal(FaultyDisk(), "ann", ("ann",)), MemoryNetwork().link("ann")
+    async with open_server("ann", Unsaved(), storage=storage, links=links) as ann:
+        await ann.wait_leader()
+        await ann.propose(b"a")
+        for _ in range(30):
+            with pytest.raises(SnapshotFailed, match="no room"):
+                await ann.take_snapshot()
+            await trio.sleep(0.5)
+        pauses = [text.partition("the next attempt is in ")[2] for text in caplog.messages]
+    assert [pause.split()[0] for pause in pauses if pause] == ["10", "20"]
+
+
 async def test_leaders_and_followers_go_on(autojump_clock):
     """Their disks are full at different times."""
     names, network, machines = ("ann", "bob", "cem"), MemoryNetwork(), []

@@ -38,6 +38,7 @@ def declare(database: str | Path) -> str:
 
     Raises:
         FileExistsError: the name is that of a file with other content, which is left as it is.
+        PermissionError: this user may not read the file, or the `-quorum` file beside it.
         OSError: the file cannot be created.
 
     """

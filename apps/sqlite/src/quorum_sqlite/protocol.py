@@ -36,6 +36,11 @@ REFUSED: Final = 5  # SQLITE_BUSY
 
 NO_MAJORITY: Final = "This server cannot reach a majority of the cluster."
 
+CATCHING_UP: Final = (
+    "This server is catching up with the commits of the cluster, as after a restart or a large "
+    "transaction. Repeat the transaction later."
+)
+
 
 class Request(IntEnum):
     """What a connection asks for. `WRITE`, `END`, `ATTACH` and `KEEP_TURN` get no reply."""

@@ -21,7 +21,7 @@ from attrs import evolve
 import quorum
 from quorum_sqlite.frames import MEMORY_PAGES_MAX
 from quorum_sqlite.machine import RECENT_FRAMES_MAX, Step
-from quorum_sqlite.protocol import NO_MAJORITY, PAGE, NoRoom
+from quorum_sqlite.protocol import PAGE, NoRoom
 from quorum_sqlite.schedules import PagesAndSchedules, is_call
 from quorum_sqlite.writer import Writer, log
 
@@ -137,7 +137,7 @@ class Room:
 
     def why_behind(self) -> str:
         """Say why a transaction waits for the earlier commits."""
-        return _WAITING if self._machine.is_waiting else NO_MAJORITY
+        return _WAITING if self._machine.is_waiting else self._writer.why_behind()
 
     def amend(self, statistics: quorum.Statistics) -> quorum.Statistics:
         """Let a server that waits for room count as stalled, so that it is not ready."""

@@ -264,6 +264,8 @@ async def _show_life(writer: Writer, server: quorum.Server, interval: float) -> 
     while True:
         statistics, now = server.statistics(), trio.current_time()
         is_behind = statistics.applied < statistics.commit
+        has_leader = statistics.leader is not None
+        writer.is_catching_up = has_leader and statistics.applied < statistics.cluster_commit
         if statistics.applied > applied or not is_behind:
             applied, progress_at = statistics.applied, now
         entry = writer.sign_of_life(is_behind=is_behind)

@@ -18,7 +18,6 @@ from attrs import define, field
 from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.pages import SCHEMA_COOKIE, View, with_new_schema_cookie
 from quorum_sqlite.protocol import (
-    NO_MAJORITY,
     PAGE,
     PAGES_MAX,
     REASON_BYTES_MAX,
@@ -285,7 +284,7 @@ class Session:
         if self._is_stale:
             self._upgrade_barrier = self._upgrade_barrier or self._read_barrier()
             if not self._upgrade_barrier.wait(WAITING_SECONDS):
-                return self._reply(WAITING, NO_MAJORITY)
+                return self._reply(WAITING, self._room.why_behind())
         self._check_newest(view)
         self._turn = self._turn or self._writer.request_turn(self._owner)
         if not self._turn.granted.wait(WAITING_SECONDS):

@@ -25,7 +25,7 @@ from attrs import define, field
 from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.machine import PageMachine, Step
 from quorum_sqlite.pages import View, differences
-from quorum_sqlite.protocol import NO_MAJORITY, PAGES_MAX, TurnLost
+from quorum_sqlite.protocol import CATCHING_UP, NO_MAJORITY, PAGES_MAX, TurnLost
 
 PART_PAGES_MAX: Final = 128
 """A larger write is sent in several entries."""
@@ -85,6 +85,8 @@ class Writer:
         self.machine, self._lock, self._name = machine, machine.lock, name
         self._probe_interval = silence_timeout / PROBES_MAX
         self._waiting: deque[Turn] = deque()
+        self.is_catching_up = False
+        """True while this server has a leader, and has not applied all that is committed."""
         self._turn: Turn | None = None
         self._commit: Commit | None = None
         self._is_turn_used = False
@@ -123,7 +125,13 @@ class Writer:
         if (turn := self._turn) is not None:
             return f"Another transaction is writing, in {turn.owner} on this machine."
         (server,) = self.machine.state.queue[:1] or [""]
-        return f"Another transaction is writing, at the server {server}." if server else NO_MAJORITY
+        if server:
+            return f"Another transaction is writing, at the server {server}."
+        return self.why_behind()
+
+    def why_behind(self) -> str:
+        """Say why this server has not applied an entry that a transaction waits for."""
+        return CATCHING_UP if self.is_catching_up else NO_MAJORITY
 
     def commit(self, turn: Turn, view: View, pages: PageMap, count: int) -> Commit:
         """Send the pages that a transaction has written on this view, and end its turn."""
