@@ -554,7 +554,8 @@ async def connect(
 
     Args:
         address: `host:port` of any agent, or several as a list or with commas. Clients spread
-            over them. Registrations go to the first one that answers, until it is away for `hold`.
+            over them. Services and sessions belong to the node of the first one that answers, and
+            fail with it. `registered` moves to the next one after 7 s at most.
         registry_type: the class that the servers replicate, or one with the parts that you call.
         cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
             the client stays with the cluster that it reaches first.

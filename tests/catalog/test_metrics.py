@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import builtins
+from functools import partial
+from math import inf
 
 import pytest
 import trio
@@ -24,11 +26,17 @@ def values(text):
     }
 
 
-async def test_a_server_exports_catalog_gossip_and_raft_metrics(agents):
+async def knows_its_age(server) -> bool:
+    """A server measures it once a second, so it is infinite just after the start."""
+    return server.node.server.age < inf
+
+
+async def test_a_server_exports_catalog_gossip_and_raft_metrics(agents, eventually):
     """They are available by request, and in the application's own Prometheus registry."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, bind_wan="127.0.0.1:0")
     client = await agents.start("c1", join=[server.address])
     await server.register(Service("web", checks=[TtlCheck(60.0, id=one) for one in "ab"]))
+    await eventually(partial(knows_its_age, server))
     async with connect(server.address) as user:
         found = values(await user.call(AgentControl.metrics))
         edge = values(await client.call(AgentControl.metrics))

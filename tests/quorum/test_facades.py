@@ -218,6 +218,7 @@ def test_nothing_is_missing(facades):
     for original in (quorum.Server, quorum.Replica):
         names = {name for name in dir(original) if not name.startswith("_")}
         names -= {"submit", "publish_lease"}  # their callbacks run within the server's loop
+        names -= {"attach", "serve_client"}  # for a library that drives a replica in trio
         assert names <= set(dir(getattr(facades, original.__name__)))
 
 

@@ -96,6 +96,8 @@ class RemoteAgent:
             first = await self._reach(self._addresses, hold, in_order=True)
             self._home = self._home or first
         home = self._home
+        if len(self._addresses) > 1:  # a long `hold` must not delay the move to the next one
+            hold = min(hold, HOLD_SECONDS)
         try:
             return await send(lambda: [home], call, hold)
         except NoServers:

@@ -301,7 +301,7 @@ class Replicated(StateMachine, Generic[S]):
             text = f"{kind} has no command {name!r:.100}"
             if fields:
                 text += f", but a field has: use `part(lambda it: it.{'.'.join(fields[0])})`"
-            raise TypeError(text)
+            raise TypeError(f"{text}. If a new release adds it, all servers must run that first")
         return self._commands[name][:2]
 
     @property

@@ -115,3 +115,16 @@ async def test_the_server_is_chosen_again_after_a_while(autojump_clock):
         await cluster.start(first)
         await trio.sleep(2 * WATCH_SECONDS)
         assert first == (await client.info())["name"]
+
+
+async def test_a_long_hold_does_not_keep_a_service_at_a_dead_server(autojump_clock):
+    """Programs choose it to outlast an outage of all servers, and here two of them answer."""
+    async with (
+        open_cluster(clients=0) as cluster,
+        cluster.connect("s1", "s2", "s3", hold=60) as client,
+        client.registered(Service("web")),
+    ):
+        await cluster.crash("s1")
+        await trio.sleep(30)
+
+        assert ["s2"] == [one.node.name for one in (await client.lookup("web")).instances]

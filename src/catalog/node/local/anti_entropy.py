@@ -49,6 +49,8 @@ class AntiEntropy:
         """The index at which the catalog had all changes that are written."""
         self._started = self._compare_at = self._outputs_at = trio.current_time()
         """When the agent started, when to compare everything, and when also the outputs."""
+        self._indexes: dict[str, int] = {}
+        """The index of the last write of each registration."""
         self._is_comparison_due, self._compares_outputs = True, True
         self._listed: set[str] = set()
         """The keys of the registrations that the catalog may have."""
@@ -68,7 +70,7 @@ class AntiEntropy:
         except BaseException:
             self.write_soon()
             raise
-        return self.index
+        return self._indexes.get(key, self.index)
 
     def write_soon(self) -> None:
         """Write the registrations that have changed, without waiting for that."""
@@ -168,14 +170,16 @@ class AntiEntropy:
             raise failures[0]
 
     async def _write_one(self, key: str) -> None:
+        self._indexes.pop(key, None)  # the answer may be lost although the write succeeds
         try:
-            self.index = max(await self._writer.write(key), self.index)
+            self._indexes[key] = index = await self._writer.write(key)
         except REFUSALS as error:
             if key not in self._errors:
                 text = "the catalog does not have %(key)r: %(error)s"
                 log_event(WARNING, "sync_refused", text, key=key or "the node", error=str(error))
             self._errors[key] = error
             return
+        self.index = max(self.index, index)
         self._errors.pop(key, None)
         if key not in self._local.changed:  # else it was replaced during the write
             self._note_written(key)
@@ -185,6 +189,7 @@ class AntiEntropy:
         self._errors.pop(key, None)
         if (known := self._local.in_raft(key)) is None:
             self._listed.discard(key)
+            self._indexes.pop(key, None)
             return
         was_accepted, known.accepted, known.retagged = known.accepted, True, False
         if known.token and key != NODE and not was_accepted:

@@ -44,7 +44,7 @@ async def registrar(catalog, agents, nursery) -> Registrar:
 async def test_registering_returns_when_the_catalog_has_it(catalog, registrar, autojump_clock):
     """Registration and deregistration return the index of their write."""
     index = await registrar.register(ANYONE, Service("web"))
-    assert catalog.instances()[0].modify_index <= index <= catalog.store.index
+    assert [index] == [one.modify_index for one in catalog.instances()]
     assert {"web": Status.PASSING} == catalog.statuses()
 
     await registrar.deregister(ANYONE, "web")
@@ -340,9 +340,9 @@ async def test_the_index_is_one_at_which_the_catalog_has_it(catalog, nursery, au
     await registrar.register(ANYONE, Service("web", "first"))
     catalog.loses_answers = True
     with pytest.raises(Indeterminate):
-        await registrar.register(ANYONE, Service("web", "second"))
+        await registrar.register(ANYONE, Service("web", "first", port=2))
 
-    assert catalog.store.index == await registrar.anti_entropy.write("")
+    assert catalog.store.index == await registrar.anti_entropy.write("first")
 
 
 async def run_for(registrar: Registrar, seconds: float) -> None:
