@@ -27,7 +27,7 @@ import quorum
 from catalog.callers import needs
 from catalog.errors import Refusal, Refused
 from catalog.registry.calls import announce, registry
-from catalog.registry.timers import Timers
+from catalog.registry.timers import Timers, end_due
 from quorum.batteries import Table
 
 Row = TypeVar("Row")
@@ -144,7 +144,7 @@ class KeptTable(quorum.Expiring, Generic[Row]):
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        self.timers.end_due(self._end_hold, lambda holder: f"row {self.holds[holder].key!r}")
+        end_due(self.timers, self._end_hold, lambda holder: f"row {self.holds[holder].key!r}")
 
     def _end_hold(self, holder: str) -> None:
         if (hold := self.holds.get(holder)) is None:

@@ -71,20 +71,19 @@ class Timers:
                 names.append(name)
         return names
 
-    def end_due(self, end: Callable[[str], object], describe: Callable[[str], str]) -> None:
-        """Call `end` for each deadline that has passed. One that fails does not delay the others.
 
-        `end` must undo its writes if it raises, as a command does. `describe` names a deadline's
-        subject for the log, because the name itself may be a secret.
-        """
-        for name in self.take_due():
-            try:
-                end(name)
-            except (MemoryError, RecursionError, ImportError, OSError):
-                raise  # other servers may not have this error
-            except Exception as error:  # noqa: BLE001 - it comes from the application's reaction
-                text = "%(subject)s cannot expire: %(error)s"
-                log_event(
-                    WARNING, "expiry_refused", text, subject=describe(name), error=repr(error)
-                )
-                self.start(name, RETRY_SECONDS)
+def end_due(timers: Timers, end: Callable[[str], object], describe: Callable[[str], str]) -> None:
+    """Call `end` for each deadline that has passed. One that fails does not delay the others.
+
+    `end` must undo its writes if it raises, as a command does. `describe` names a deadline's
+    subject for the log, because the name itself may be a secret.
+    """
+    for name in timers.take_due():
+        try:
+            end(name)
+        except (MemoryError, RecursionError, ImportError, OSError):
+            raise  # other servers may not have this error
+        except Exception as error:  # noqa: BLE001 - it comes from the application's reaction
+            text = "%(subject)s cannot expire: %(error)s"
+            log_event(WARNING, "expiry_refused", text, subject=describe(name), error=repr(error))
+            timers.start(name, RETRY_SECONDS)

@@ -19,7 +19,7 @@ from catalog.registry.indexes import index_of, note_change, note_end
 from catalog.registry.services.checks import Status
 from catalog.registry.services.part import Services, unknown_check
 from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.timers import Timers
+from catalog.registry.timers import Timers, end_due
 from catalog.unchecked import evolve_unchecked
 from quorum.batteries import Table
 
@@ -110,7 +110,7 @@ class Sessions(quorum.Expiring):
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        self.timers.end_due(self.destroy, lambda one: f"a session on {self.rows[one].node!r}")
+        end_due(self.timers, self.destroy, lambda one: f"a session on {self.rows[one].node!r}")
 
     def _on_node_removed(self, node: str) -> None:
         for session in self.rows.where("node", node):
