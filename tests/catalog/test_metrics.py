@@ -28,7 +28,7 @@ def values(text):
 
 async def knows_its_age(server) -> bool:
     """A server measures it once a second, so it is infinite just after the start."""
-    return server.node.server.age < inf
+    return bool(server.node.server.age < inf)
 
 
 async def test_a_server_exports_catalog_gossip_and_raft_metrics(agents, eventually):
