@@ -230,6 +230,9 @@ class Silent:
     def default_token(self) -> str:
         raise ValueError("asked")
 
+    async def answer(self, _call: object) -> object:
+        raise ValueError("asked")
+
     @property
     def servers(self) -> object:
         raise ValueError("asked")
