@@ -6,7 +6,7 @@ import pytest
 import trio
 from attrs import Factory, define
 
-from catalog import BaseRegistry, Service
+from catalog import BaseRegistry, Registry, Service
 from catalog.registry.coordinates import Coordinates
 from catalog.registry.keys.part import Keys
 from catalog.registry.services.part import Services
@@ -60,3 +60,13 @@ async def test_registrations_need_only_services(replication, autojump_clock):
         await cluster.nodes["c1"].register(Service("web", replication=replication))
         await trio.sleep(5)
         assert 1 == len((await (await cluster.leader()).lookup("web")).instances)
+
+
+async def test_a_standard_agent_runs_beside_servers_that_lack_its_parts(autojump_clock, caplog):
+    """Operators use one for its command and its web page. It cannot write its node, and says so."""
+    async with open_cluster(BaseRegistry, servers=1, clients=0) as cluster:
+        agent = await cluster.start("c1", Registry)
+        await trio.sleep(60)
+
+        assert "s1" == await agent.wait_leader()
+        assert "do not reach the catalog: BaseRegistry has no method" in caplog.text

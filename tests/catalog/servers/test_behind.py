@@ -178,4 +178,5 @@ async def test_readers_learn_that_no_server_is_current(reader, monkeypatch, capl
             await scene.nodes["s2"].register(Service("web"))
             await anext(copy)
         assert copy.connected
+        await trio.sleep(2)  # a server looks at its lag from time to time, and logs only then
         assert "is current again" in caplog.text
