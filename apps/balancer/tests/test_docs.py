@@ -1,6 +1,8 @@
 """The programs of calling.md and the examples run as written, and the reference is complete."""
 
+import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -55,11 +57,16 @@ def test_a_consumer_calls_a_provider():
     ):
         wait_until(lambda: agent.lookup("web").instances)
 
-        printed = run(
-            "-c", CALLING["consumer"], stderr=subprocess.STDOUT, CATALOG_AGENT=agent.address
+        consumer = subprocess.run(
+            [sys.executable, "-W", "error", "-c", CALLING["consumer"]],
+            env=os.environ | {"CATALOG_AGENT": agent.address},
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
         )
 
-    assert "hello\n" == printed
+    assert (0, "hello\n", "") == (consumer.returncode, consumer.stdout, consumer.stderr)
 
 
 @pytest.mark.long
