@@ -233,7 +233,7 @@ async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually
 
 @pytest.mark.long
 @pytest.mark.parametrize("are_equal", [False, True])
-async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventually, are_equal):
+async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, are_equal):
     """All go to a server by one connection; none is refused, and one change answers all."""
     count = 2000
     server = await agents.start_server("s1", bootstrap_expect=1)
@@ -248,15 +248,12 @@ async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventu
         )
         found.append([one.service.port for one in reply.value.instances])
 
-    async def all_wait() -> bool:
-        await trio.testing.wait_all_tasks_blocked(0.01)
-        return bool(count <= client.statistics().waiting)
-
     with trio.fail_after(3 * PATIENCE):  # each token needs a watch of its own
         async with trio.open_nursery() as nursery:
             for number in range(count):
                 nursery.start_soon(wait, "" if are_equal else str(number))
-            await eventually(all_wait)
+            while client.statistics().waiting < count:
+                await trio.testing.wait_all_tasks_blocked(0.01)
             assert [] == found
             await server.register(Service("web", port=80))
 
