@@ -12,7 +12,7 @@ from catalog.errors import PermissionDenied
 from catalog.registry.access.part import Tokens
 from catalog.registry.indexes import Indexes
 from catalog.registry.kept import Holders
-from catalog.registry.listing import Listing
+from catalog.registry.listing import TableListing
 from catalog.registry.settings import Settings
 from catalog.unchecked import validate
 from quorum.batteries import Table
@@ -29,7 +29,7 @@ class BaseRegistry(quorum.Guarded):
     indexes: Indexes = Factory(Indexes)
     settings: Settings = Factory(Settings)
     holders: Holders = Factory(Holders)
-    listing: Listing = Factory(Listing)
+    listing: TableListing = Factory(TableListing)
 
     def check_operator(self) -> None:
         """Do nothing. Like a backup, this query needs a management token."""

@@ -47,7 +47,7 @@ class _Found(NamedTuple):
 
 
 @define
-class Listing:
+class TableListing:
     """The part of a registry that shows the others, except those with a true `is_built_in`."""
 
     @needs()

@@ -10,7 +10,7 @@ import quorum
 from catalog import WRITE, Caller, KeptTable, Refused, Registry
 from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import Mode
-from catalog.registry.listing import Listing, TableSummary
+from catalog.registry.listing import TableListing, TableSummary
 from quorum.batteries import Table
 from tests.catalog.stores import Store
 
@@ -47,16 +47,16 @@ def test_only_the_tables_of_the_application_are_listed(full):
     assert (
         TableSummary("models", "Serving", 2, ("team",)),
         TableSummary("secrets", "Serving", 1, ()),
-    ) == full.read(Listing.tables)
+    ) == full.read(TableListing.tables)
     assert {"bee": cbor2.dumps({"team": "blue"})} == full.read(
-        Listing.rows, "models", "team", "blue"
+        TableListing.rows, "models", "team", "blue"
     )
-    assert ["1"] == [*full.read(Listing.rows, "secrets", "key", "1")]
+    assert ["1"] == [*full.read(TableListing.rows, "secrets", "key", "1")]
     for name in ("tokens.token_rows", "models.holds"):
         with pytest.raises(Refused, match="no table"):
-            full.read(Listing.rows, name)
+            full.read(TableListing.rows, name)
     with pytest.raises(ValueError, match="has no field"):
-        full.read(Listing.rows, "models", "size", "1")
+        full.read(TableListing.rows, "models", "size", "1")
 
 
 def test_without_a_management_token_a_row_must_show_itself(full):
@@ -64,7 +64,7 @@ def test_without_a_management_token_a_row_must_show_itself(full):
     full.do(Tokens.set_mode, Mode(WRITE, "dc1", False, ""))
     full.token = ""
 
-    assert [("models", 1)] == [(one.name, one.rows) for one in full.read(Listing.tables)]
-    assert ["ant"] == [*full.read(Listing.rows, "models")]
+    assert [("models", 1)] == [(one.name, one.rows) for one in full.read(TableListing.tables)]
+    assert ["ant"] == [*full.read(TableListing.rows, "models")]
     with pytest.raises(Refused, match="no table"):
-        full.read(Listing.rows, "secrets")
+        full.read(TableListing.rows, "secrets")

@@ -12,14 +12,14 @@ import cbor2
 import trio
 
 from catalog import BaseCatalog
-from catalog.registry.listing import Listing
+from catalog.registry.listing import TableListing
 
 
 async def watch_rows(
     catalog: BaseCatalog, name: str, field: str = "", value: str = ""
 ) -> AsyncIterator[dict[str, Any]]:
-    """Yield the rows of a table by their keys, and again after each change; see `Listing.rows`."""
-    async for rows in catalog.watch(Listing.rows, name, field, value):
+    """Yield the result of `TableListing.rows` with decoded rows, and again after each change."""
+    async for rows in catalog.watch(TableListing.rows, name, field, value):
         yield _decoded(rows)
 
 
@@ -32,8 +32,8 @@ async def read_rows(  # noqa: PLR0917
     wait: float = 0,
 ) -> tuple[list[Any], int]:
     """Return the rows with their checksum. Wait up to `wait` seconds while that is `after`."""
-    rows = await catalog.look(Listing.rows, name, field, value)
-    results = catalog.watch(Listing.rows, name, field, value)
+    rows = await catalog.look(TableListing.rows, name, field, value)
+    results = catalog.watch(TableListing.rows, name, field, value)
     with trio.move_on_after(wait):
         while _checksum(rows) == after:
             rows = await anext(results)

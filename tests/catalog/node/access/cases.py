@@ -34,7 +34,7 @@ from catalog.registry.coordinates import Coordinate, Coordinates
 from catalog.registry.indexes import Indexes
 from catalog.registry.kept import Holders
 from catalog.registry.keys.part import Keys
-from catalog.registry.listing import Listing
+from catalog.registry.listing import TableListing
 from catalog.registry.services.part import Services
 from catalog.registry.services.values import CheckState
 from catalog.registry.sessions.part import Sessions
@@ -187,7 +187,7 @@ CALLS: dict[str, list[Case]] = {
         case(Sessions.all), case(Sessions.get, ID), case(Coordinates.find),
         case(Registrar.services), case(Registrar.checks), case(Tokens.resolve),
         case(Tokens.inspect), case(Indexes.latest), case(Indexes.is_unknown, 1),
-        case(Holders.find, ID), case(Listing.tables), case(Listing.rows, "workers"),
+        case(Holders.find, ID), case(TableListing.tables), case(TableListing.rows, "workers"),
         case(Transactions.denials, (ReadKey("ka"),)),
         case(Transactions.read, (ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"))),
         case(Holders.exists, ID), case(Holders.renew, ID), case(Holders.release, ID)],

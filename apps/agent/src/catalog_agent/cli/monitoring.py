@@ -14,7 +14,7 @@ import trio
 import catalog
 from catalog.limits import CONTROL
 from catalog.operator import AgentStatus, Operator
-from catalog.registry.listing import Listing
+from catalog.registry.listing import TableListing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, say, say_coloured, table
 from catalog_agent.cli.parameters import Count, Stale, consistency
@@ -136,7 +136,7 @@ async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
         "failure_tolerance": health and max(0, health.failure_tolerance),
         "members": to_json(await client.members()),
         "servers": to_json(servers),
-        "tables": to_json(await client.look(Listing.tables)),
+        "tables": to_json(await client.look(TableListing.tables)),
     }
 
 

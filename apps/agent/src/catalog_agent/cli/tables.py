@@ -17,7 +17,7 @@ from attrs import asdict
 
 from catalog.errors import CatalogError
 from catalog.limits import CONTROL
-from catalog.registry.listing import Listing
+from catalog.registry.listing import TableListing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Count
@@ -55,7 +55,7 @@ async def table(
         raise Failure(f"--where is {where!r}, must be FIELD=VALUE", USAGE)
     async with via.connect(filtered=True) as client:
         if not name:
-            found = [asdict(one) for one in await client.look(Listing.tables)]
+            found = [asdict(one) for one in await client.look(TableListing.tables)]
             via.show(found, summary(found))
             return
         with _advising_where():

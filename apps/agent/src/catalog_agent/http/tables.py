@@ -8,7 +8,7 @@ from __future__ import annotations
 from attrs import asdict
 
 from catalog import Refused
-from catalog.registry.listing import UNKNOWN_TABLE, Listing
+from catalog.registry.listing import UNKNOWN_TABLE, TableListing
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import Response
@@ -17,7 +17,7 @@ from catalog_agent.table_rows import read_rows
 
 async def tables(call: HttpRequest) -> Response:
     """List the tables that the token may read, with their indexes and the number of their rows."""
-    return call.json([asdict(one) for one in await call.catalog.look(Listing.tables)])
+    return call.json([asdict(one) for one in await call.catalog.look(TableListing.tables)])
 
 
 async def rows(call: HttpRequest) -> Response:
