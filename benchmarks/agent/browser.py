@@ -14,7 +14,7 @@ from typing import Any, Final
 import httpx
 from playwright.sync_api import Browser, sync_playwright
 
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 CHROMIUM: Final = shutil.which("chromium") or shutil.which("chromium-browser")
 NO_CHROMIUM: Final = "the web page is tested in Chromium, which is not on the PATH"

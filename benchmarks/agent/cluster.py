@@ -16,7 +16,8 @@ from typing import Any
 
 from attrs import define, field, frozen
 
-from quorum.bench.cluster import Failed, free_ports
+from quorum.bench.cluster import Failed
+from quorumkit.ports import free_ports
 
 LOAD = Path(__file__).resolve().parents[1] / "peers" / "bin" / "consul-load"
 CONNECTIONS_MAX = 8192

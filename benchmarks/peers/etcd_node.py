@@ -17,8 +17,8 @@ import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
 
 from benchmarks.raft.application import Application
 from benchmarks.raft.orders import ORDER, Order, from_json, to_json
-from quorum.bench.cluster import free_ports
 from quorum.bench.load import node_parser, orders, run_load, say
+from quorumkit.ports import free_ports
 
 
 def command_line(options: argparse.Namespace, port: int) -> list[str]:

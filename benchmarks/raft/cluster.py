@@ -11,9 +11,9 @@ import shlex
 import sys
 from pathlib import Path
 
-from quorum.bench.cluster import Program, free_ports
+from quorum.bench.cluster import Program
 
-__all__ = ["OURS", "add_against", "free_ports", "go_peer", "parse_peer", "python_peer"]
+__all__ = ["OURS", "add_against", "go_peer", "parse_peer", "python_peer"]
 
 BENCHMARKS = Path(__file__).parents[1]
 OURS = Program("quorum", (sys.executable, str(BENCHMARKS / "node.py")))

@@ -21,7 +21,8 @@ import trio
 
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import Browser, Loop, Request
-from quorum.bench.cluster import free_ports, run_node
+from quorum.bench.cluster import run_node
+from quorumkit.ports import free_ports
 
 VALUE = b"v" * 128
 KEYS = 1000

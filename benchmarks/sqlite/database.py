@@ -36,8 +36,8 @@ import quorum_sqlite
 from benchmarks.show import finish, parser_for, spread
 from benchmarks.sqlite.django_page import find_postgresql, pages, postgresql
 from quorum import blocking
-from quorum.bench.cluster import free_ports
 from quorum.bench.show import numbers
+from quorumkit.ports import free_ports
 
 COLUMNS = {"what": "what", "callers": "callers", "rates": "per second", "ratio": "ours / this"}
 OURS = {"writes": "writes, threads", "scans": "scans, replicated", "pages": "pages, replicated"}

@@ -31,7 +31,7 @@ from django.template import Context, Engine
 from django.test import Client
 from django.urls import path
 
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 ROWS, SHOWN, QUERIES = 20_000, 25, 28
 TEMPLATE = "{{ user }}{% for it in orders %}<p>{{ it.id }} {{ it.customer.name }}{% endfor %}"

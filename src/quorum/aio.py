@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorum.calls.batches import Postponed
 from quorum.calls.undo import Claim
-from quorum.facades import ClientFacade, ServerFacade, make_error
+from quorum.facades import ClientFacade, ServerFacade, make_error, missing_from_replica
 from quorum.machine.state_machine import succeeded
 from quorum.remote.client import AsyncWatch, OpenClient, S
 from quorum.remote.client import Client as TrioClient
@@ -121,7 +121,7 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
     """A replicated object; see `quorum.Replica`. Made by `serve` and `open_replica`."""
 
     if not TYPE_CHECKING:
-        __getattr__ = TrioReplica.__getattr__
+        __getattr__ = missing_from_replica
 
     @property
     def server(self) -> Server:
@@ -182,13 +182,14 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
             lambda: self.inner.read(question, *args, **kwargs), writes=False
         )
 
-    async def peek(
+    async def look(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Call `question` on the local object, which may be stale, and return its result.
 
-        Here `peek` and `look` are the same. Both wait if a restarted server must first get the
-        leader's state, and raise `StateDiffers` while the state is known to be wrong.
+        It works without a majority. A restarted server shows at least what it had shown before, and
+        waits if it must first get that from the leader. Raises `StateDiffers` while the state is
+        known to be wrong, and `Stopped`.
         """
         finish: Callable[[], Awaitable[T]] = partial(self.inner.look, question, *args, **kwargs)
         if not self.inner._look_waits:  # noqa: SLF001 - its facade
@@ -198,8 +199,6 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
             except Postponed as postponed:
                 finish = postponed.finish
         return await self.callers.run(finish, writes=False)
-
-    look = peek
 
     async def look_with_age(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs

@@ -39,6 +39,7 @@ class Tuning:
             raise `Overloaded`.
         pending_bytes_max: bytes of the commands at one server that the leader has not accepted or
             refused yet. Above it, further ones raise `Overloaded`.
+        unapplied_bytes_max, catch_up_bytes_max: replace the functions of these names.
 
     """
 
@@ -53,6 +54,8 @@ class Tuning:
     uncommitted_bytes_max: int = 64 << 20
     pending_max: int = 65536
     pending_bytes_max: int = 128 << 20
+    unapplied_bytes_max: int | None = None
+    catch_up_bytes_max: int | None = None
 
     def __attrs_post_init__(self) -> None:
         _check_types_and_counts(self)
@@ -94,20 +97,16 @@ class Config:
         commit_delay: time after which an idle leader tells its followers of a commit, unless
             entries or a heartbeat did so before. A smaller value lets readers at followers continue
             sooner; 0 costs one more message for each single write.
-        unapplied_bytes_max: memory for committed entries that the state machine has not applied
-            yet. Above it, commands raise `Overloaded`, and a follower takes no further entries. It
-            should exceed `snapshot_bytes`, which a restart applies again.
         command_bytes_max: size of one command, at most 64 MiB. A larger one raises `ValueError`.
             An agent of `catalog` needs at least 2 MiB.
         message_bytes_max: size up to which commands share one message between servers. A larger
             command is sent alone. Lower it for a link that limits or often loses large messages.
         snapshot_bytes: size of the applied entries after which a snapshot is taken at the latest.
-            Usually one is taken sooner: when applying them again would make a restart slow.
+            Usually one is taken sooner: when applying them again would make a restart slow. The
+            memory for entries that wait for the state machine, or for a follower that receives a
+            snapshot, grows with it.
         tail_entries: entries that are kept before a snapshot, so that a follower that is a little
             behind needs no snapshot. Fewer are kept if they exceed `snapshot_bytes`.
-        catch_up_bytes_max: memory for older entries that a leader keeps beyond `tail_entries`,
-            because a follower needs them after the snapshot that it is receiving. It should exceed
-            what is written while a snapshot is sent and restored.
         fork: a large replicated object is serialized in a forked child process, for snapshots and
             for the comparison of replicas. Without it a thread does so, and commands wait
             meanwhile; heartbeats continue. A process that has threads of a native library, such as
@@ -123,12 +122,10 @@ class Config:
     forward: bool = False
     disk_grace: float = 2.0
     commit_delay: float = 0.005
-    unapplied_bytes_max: int = 512 << 20
     command_bytes_max: int = 8 << 20
     message_bytes_max: int = 1 << 20
     snapshot_bytes: int = 256 << 20
     tail_entries: int = 10_000
-    catch_up_bytes_max: int = 1 << 30
     fork: bool = True
     tuning: Tuning = field(factory=Tuning, repr=False)
 
@@ -169,6 +166,23 @@ class Config:
     def wan(cls) -> Config:
         """Return settings for distant servers, with round trips of up to 300 ms."""
         return evolve(cls(), heartbeat=0.5, election_timeout=5.0, disk_grace=10.0)
+
+
+def unapplied_bytes_max(config: Config) -> int:
+    """Return the memory for committed entries that the state machine has not applied yet.
+
+    Above it, commands raise `Overloaded`, and a follower takes no further entries. It exceeds
+    `snapshot_bytes`, which a restart applies again.
+    """
+    return config.tuning.unapplied_bytes_max or max(2 * config.snapshot_bytes, 32 << 20)
+
+
+def catch_up_bytes_max(config: Config) -> int:
+    """Return the memory for entries that a follower will need after the snapshot that it receives.
+
+    A leader keeps them beyond `tail_entries`.
+    """
+    return config.tuning.catch_up_bytes_max or max(4 * config.snapshot_bytes, 1 << 30)
 
 
 def tuned(config: Config, **changes: Any) -> Config:

@@ -39,6 +39,38 @@ from typing import Final
 
 from quorumkit.errors import IN_DOUBT, NOT_WRITTEN, ErrorWithOutcome, InterruptedRequest
 
+__all__ = [
+    "AlreadyFounded",
+    "AppliedWithoutResult",
+    "ChangeRefused",
+    "ClusterRecovered",
+    "CommandFailed",
+    "ConfigError",
+    "CorruptJournal",
+    "Denied",
+    "DiskFull",
+    "DiskStalled",
+    "Indeterminate",
+    "MachineFailed",
+    "MachineTooOld",
+    "NotLeader",
+    "Overloaded",
+    "ProposalError",
+    "ProtocolError",
+    "QuorumError",
+    "ServerRemoved",
+    "SessionExpired",
+    "SnapshotFailed",
+    "StateDiffers",
+    "Stopped",
+    "StorageError",
+    "Superseded",
+    "Unavailable",
+    "UnsupportedFormat",
+    "WrongCluster",
+    "WrongDirectory",
+]
+
 _FILES_UNCHANGED: Final = "The files were not changed."
 
 

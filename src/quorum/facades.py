@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from threading import Lock
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+from warnings import warn
 
 from quorum.core.effects import Role
 from quorum.core.messages import Index, NodeId, Term
@@ -16,6 +17,7 @@ from quorum.errors import Stopped
 from quorum.remote.client import Client, OpenClient, S
 from quorum.remote.core.client import closed
 from quorum.remote.drivers.base import ClientDriver
+from quorum.replica.replica import Replica
 from quorum.trio.server import Server
 from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.from_threads import ThreadCallers, open_facade
@@ -141,6 +143,14 @@ class _Reconnections:
 
 
 _RECONNECTIONS: Final = PerProcess(_Reconnections)
+
+
+def missing_from_replica(replica: Any, name: str) -> Any:
+    """Explain why a replica lacks an attribute. Until 0.7, accept the former name of `look`."""
+    if name != "peek":
+        return Replica.__getattr__(replica, name)  # type: ignore[attr-defined]
+    warn("`peek` is called `look` since 0.6", DeprecationWarning, stacklevel=2)
+    return replica.look
 
 
 def make_error(error: Ended) -> Stopped:

@@ -31,6 +31,8 @@ from quorumkit.nursery import background_tasks
 from quorumkit.secret import FILE_VARIABLE, VARIABLE
 from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_with_parent
 
+__all__ = ["add_application", "run_program"]
+
 STOP_SECONDS_MAX: Final = 45.0
 """The application is killed so long after SIGTERM. gunicorn needs 30 s, and systemd allows 90."""
 

@@ -15,8 +15,8 @@ from attrs import define, field
 
 import catalog
 import rumor
-from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, BaseRegistry, Registry
+from quorumkit.ports import free_ports
 from tests.catalog.stores import Store
 
 if TYPE_CHECKING:

@@ -35,9 +35,9 @@ def release(letters):
     return Users
 
 
-def names_at(agent):
+async def names_at(agent):
     """Return the rows of an agent's own replica."""
-    return agent.node.server.replica.peek(lambda it: it.names())
+    return await agent.node.server.replica.look(lambda it: it.names())
 
 
 OLD, HARMLESS, CHECKED = release(0), release(1), release(3)
@@ -67,7 +67,7 @@ async def test_the_only_server_keeps_its_data(autojump_clock, stop, feature):
         await write(cluster)
         await stop(cluster, "s1")
         node = await cluster.start("s1", feature)
-        assert NAMES == names_at(node)
+        assert NAMES == await names_at(node)
         assert NAMES == await node.read(feature.names)
 
 
@@ -98,7 +98,7 @@ async def test_a_rollout_with_crashes_takes_the_state_from_the_leader(autojump_c
                 while not await node.is_ready():  # noqa: ASYNC110
                     await trio.sleep(0.05)
             assert node.raft.statistics().compared
-            assert NAMES == names_at(node)
+            assert NAMES == await names_at(node)
 
 
 @pytest.mark.long
@@ -128,7 +128,7 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
         await trio.sleep(30)
         for node in cluster.nodes.values():
             assert await node.is_ready()
-            assert (*others, "unanswered") == names_at(node)
+            assert (*others, "unanswered") == await names_at(node)
 
 
 async def test_an_edited_reaction_to_an_expiry_is_refused_after_a_crash(autojump_clock):

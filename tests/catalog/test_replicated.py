@@ -19,13 +19,13 @@ import catalog
 import quorum
 import quorum.blocking
 import rumor
-from benchmarks.raft.cluster import free_ports
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.config.autopilot import AutopilotConfig
 from catalog.operator import Membership, Operator
 from quorum import health
 from quorum.batteries import Counter
 from quorum.cli.app import main
+from quorumkit.ports import free_ports
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"
 FAST: dict[str, Any] = {

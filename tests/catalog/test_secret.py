@@ -6,10 +6,10 @@ import pytest
 
 import catalog
 import quorum
-from benchmarks.raft.cluster import free_ports
 from catalog.cluster.keyring import load_keyring
 from catalog.config.open_ports import agent_warnings, check_protection
 from catalog.operator import KeyAction, Membership
+from quorumkit.ports import free_ports
 from quorumkit.secret import new_secret
 from tests.quorum.net.helpers import wait_until
 

@@ -203,13 +203,16 @@ async def test_a_new_feature_waits_for_all_servers(autojump_clock):
     async with open_cluster(Announcing) as cluster:
         client = cluster.nodes["c1"]
 
-        def counts() -> list[int | None]:
-            return [one.replica.peek(lambda it: it.mirror.rows.get("c")) for one in cluster.servers]
+        async def counts() -> list[int | None]:
+            return [
+                await one.replica.look(lambda it: it.mirror.rows.get("c"))
+                for one in cluster.servers
+            ]
 
         for name in ("s1", "s2", "s3"):
             await client.do(Announcing.touch)
             await restart(cluster, name, Mirrored)
-        assert [None] * 3 == counts()
+        assert [None] * 3 == await counts()
         await client.do(Announcing.touch)
         await cluster.settle()
-        assert [1] * 3 == counts()
+        assert [1] * 3 == await counts()

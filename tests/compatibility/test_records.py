@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from benchmarks.raft.cluster import free_ports
 from quorum import blocking
 from quorum.cli.app import main
+from quorumkit.ports import free_ports
 from tests.compatibility.conftest import unpacked
 from tests.compatibility.records import Shop
 

@@ -25,7 +25,7 @@ from zipfile import ZipFile
 import pytest
 
 import quorum
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 pytestmark = [
     pytest.mark.long,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 pytestmark = pytest.mark.long
 

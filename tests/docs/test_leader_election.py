@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 import httpx
 import pytest
 
-from benchmarks.raft.cluster import free_ports
+from quorumkit.ports import free_ports
 from tests.docs.test_web_applications import ROOT, start, wait_until  # noqa: F401 - a fixture
 
 NAMES = ("ann", "bob", "cem")

@@ -14,7 +14,7 @@ import pytest
 import catalog
 import quorum
 import rumor
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text("utf-8")

@@ -11,7 +11,7 @@ import pytest
 
 from catalog import blocking
 from catalog.operator import Operator
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGE = (DOCS / "tutorials" / "your-own-registry.md").read_text()

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 from tests.docs.test_registries import DOCS, blocks
 
 PAGE = (DOCS / "tutorials" / "embedding.md").read_text()

@@ -13,7 +13,7 @@ from uuid import uuid4
 import httpx
 import pytest
 
-from benchmarks.raft.cluster import free_ports
+from quorumkit.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"

@@ -22,12 +22,12 @@ import quorum
 from catalog.config.agent import DEFAULT_CLUSTER
 from catalog.port import handshake
 from quorum.batteries import Counter
-from quorum.bench.cluster import free_ports
 from quorum.net.framing import MAGIC, PREFIX, frame
 from quorum.net.tls import SecretTls
 from quorum.net.wire import Hello, encode_hello
 from quorum.remote import protocol
 from quorumkit.addresses import parse_address
+from quorumkit.ports import free_ports
 from quorumkit.secret import new_secret
 from quorumkit.tls_contexts import PrivateContext
 

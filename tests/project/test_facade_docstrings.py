@@ -22,7 +22,6 @@ FACADES = [
     for package in ("quorum", "rumor", "catalog")
     for form in ("aio", "blocking")
 ]
-WITH_OWN_DOCSTRING = {"Replica.peek"}  # it is also `look`, because a facade can always wait
 
 
 def methods(module):
@@ -45,10 +44,7 @@ def outdated(module):
         text = inspect.getdoc(original) or ""
         if module.endswith("blocking"):
             text = re.sub(r"\bawait |\basync (?=with|for)", "", text)
-        is_copy = (
-            not hasattr(method, "__wrapped__") and method.__qualname__ not in WITH_OWN_DOCSTRING
-        )
-        if is_copy and inspect.getdoc(method) != text:
+        if not hasattr(method, "__wrapped__") and inspect.getdoc(method) != text:
             found[method] = text
     return found
 

@@ -8,7 +8,7 @@ from typing import Any
 from attrs import define, field
 
 import quorum
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 
 @define

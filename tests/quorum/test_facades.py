@@ -184,7 +184,7 @@ def test_threads_have_replicated_objects():
                 next(totals)
             assert total == tally.do(Tally.add, 1)
             assert total == next(totals)
-        assert 3 == tally.read(lambda tally: tally.total) == tally.peek(lambda tally: tally.total)
+        assert 3 == tally.read(lambda tally: tally.total) == tally.look(lambda tally: tally.total)
         with pytest.raises(AppliedWithoutResult):
             tally.do(Tally.count)
         assert office.server.is_leader
@@ -204,7 +204,7 @@ def test_asyncio_has_replicated_objects():
                 assert total == await tally.do(Tally.add, 1)
                 assert total == await anext(totals)
             assert 3 == await tally.read(lambda tally: tally.total)
-            assert 3 == await tally.peek(lambda tally: tally.total)
+            assert 3 == await tally.look(lambda tally: tally.total)
             with pytest.raises(AppliedWithoutResult):
                 await tally.do(Tally.count)
             assert office.server.is_leader

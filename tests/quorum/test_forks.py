@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from benchmarks.raft.cluster import free_ports
+from quorumkit.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")]
 

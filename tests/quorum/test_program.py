@@ -15,8 +15,8 @@ import psutil
 import pytest
 
 from quorum import ConfigError, blocking, program
-from quorum.bench.cluster import free_ports
 from quorum.cli.app import main
+from quorumkit.ports import free_ports
 from quorumkit.secret import new_secret
 from tests.docs.test_web_applications import PATIENT, ROOT, wait_until
 from tests.quorum.net.test_tls import Issuer

@@ -75,7 +75,7 @@ def test_connections_that_were_frozen_leave_nothing_behind(tmp_path):
     """Nor does `serve` touch the collector of an application."""
     run(f"""
         import subprocess, time
-        from benchmarks.raft.cluster import free_ports
+        from quorumkit.ports import free_ports
         from quorum import blocking
         from quorum.batteries import Dict
         from quorumkit.secret import new_secret

@@ -34,7 +34,7 @@ def test_a_plain_test_kills_restarts_and_partitions(quorum_cluster):
 
     cluster.kill(first)
     with pytest.raises(Stopped):
-        replica.peek(Counter.get)
+        replica.look(Counter.get)
     with pytest.raises(LookupError, match="restart it"):
         cluster[first]
     with pytest.raises(LookupError, match="only s1, s2, s3, s4, s5"):
@@ -90,7 +90,7 @@ def test_features_leave_the_threads_of_the_application_alone(quorum_cluster):
     quorum_cluster(Gpus, servers=1)
     lock, threads = quorum_cluster(Lock, config=FAST, servers=1)["s1"], queue.Queue()
     with leading(lock, lambda _token: threads.put(threading.get_ident())):
-        assert lock.peek(lambda _lock: threading.get_ident()) != threads.get(timeout=60)
+        assert lock.look(lambda _lock: threading.get_ident()) != threads.get(timeout=60)
 
 
 @pytest.mark.long

@@ -32,13 +32,13 @@ import quorum.aio
 import quorum.blocking
 import quorum.testing
 import rumor.testing
-from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Status
 from catalog.node.local import probes
 from quorum import Config, JournalStorage, Members, SnapshotFailed, TcpLinks, open_replica
 from quorum.batteries import Counter
 from quorum.config import Tuning
 from quorum.core.messages import SnapshotMark
+from quorumkit.ports import free_ports
 from quorumkit.system import IS_WINDOWS
 from rumor.trio.ports import open_sockets
 from tests.docs.test_readme import example

@@ -14,12 +14,12 @@ import pytest
 import trio
 from attrs import define, field
 
-from benchmarks.raft.cluster import free_ports
 from catalog import connect
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.registry.keys.values import KeyValue
 from catalog_agent.demo.processes import Child, Supervisor
+from quorumkit.ports import free_ports
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 
 pytestmark = pytest.mark.long

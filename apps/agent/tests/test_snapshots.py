@@ -92,14 +92,14 @@ async def test_a_registry_of_ones_own_is_saved_to_a_file_and_restored():
         index, data = await save(client)
         await agent.do(Leasing.grant, "b")
 
-        def names() -> list[str]:
-            return agent.node.server.replica.peek(lambda it: [*it.leases])
+        async def names() -> list[str]:
+            return await agent.node.server.replica.look(lambda it: [*it.leases])
 
         with pytest.raises(ProtocolError, match="not an intact backup"):
             await restore(client, data[:-1])
-        assert ["a", "b"] == names()
+        assert ["a", "b"] == await names()
         assert await restore(client, data) > max(index, lease.modify_index)
-        assert ["a"] == names()
+        assert ["a"] == await names()
 
 
 PATIENCE = 40.0

@@ -35,13 +35,13 @@ from apps.balancer.tests.conftest import (
     by_streaming_requests,
     wait_until,
 )
-from benchmarks.raft.cluster import free_ports
 from catalog import Service
 from catalog_balancer import BalancerConfig, Balancers
 from catalog_balancer.aiohttp import Middleware
 from catalog_balancer.balancer import DEADLINE_SECONDS_MIN
 from catalog_balancer.httpx import AsyncTransport, Transport
 from catalog_balancer.requests import Adapter
+from quorumkit.ports import free_ports
 
 IN_TURN = BalancerConfig(
     policy="round_robin", key_header="User", wait=60, ejection=600, ejection_max=600

@@ -9,7 +9,7 @@ import pytest
 
 from apps.balancer.tests.conftest import wait_until
 from catalog import AgentConfig, blocking
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 from tests.docs.test_registries import blocks, files, run, running
 from tests.examples.test_examples import check_example
 from tests.project.test_logs import documented_events, logged_events

@@ -18,7 +18,7 @@ import pytest
 from apps.balancer.tests.conftest import ADAPTERS, ERRORS, PATIENCE, wait_until
 from catalog import AgentConfig, blocking
 from catalog_balancer import BalancerConfig, Balancers
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -20,7 +20,7 @@ from urllib.request import ProxyHandler, build_opener
 import psutil
 import psycopg2
 
-from benchmarks.raft.cluster import free_ports
+from quorumkit.ports import free_ports
 
 NAMES = ("pg1", "pg2", "witness")
 TIMING = {"ttl": 20, "loop_wait": 5, "retry_timeout": 5}

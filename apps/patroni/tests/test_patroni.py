@@ -13,9 +13,9 @@ from patroni import global_config, validator
 from patroni.exceptions import DCSError, PatroniFatalException
 from patroni.postgresql.mpp import Null
 
-from benchmarks.raft.cluster import free_ports
 from quorum_patroni import __main__ as cli
 from quorum_patroni.dcs import Quorum
+from quorumkit.ports import free_ports
 from tests.quorum.net.test_tls import Issuer
 
 

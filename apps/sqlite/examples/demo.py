@@ -30,7 +30,7 @@ from uuid import uuid4
 
 import quorum_sqlite  # noqa: F401 - for the check at the end
 from quorum import blocking
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 NAMES = ("ann", "bob", "cem")
 PATIENCE = 180

@@ -14,8 +14,8 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from threading import Thread
 
-from quorum.bench.cluster import free_ports
 from quorum_sqlite.protocol import SOCKET_NAME
+from quorumkit.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 NAMES = ("ann", "bob", "cem")

@@ -14,7 +14,7 @@ import pytest
 
 import quorum_sqlite
 from apps.sqlite.tests.cluster import PATIENCE, Cluster, reason, rows_of, run_python
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -7,7 +7,7 @@ two changes never overlap.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from logging import ERROR, INFO, WARNING
 from typing import TypeVar
@@ -58,7 +58,7 @@ class Autopilot:
     _agents: KnownAgents
     _connections: Connections
     _own: AgentStatus
-    active: Callable[[], ActiveAutopilotConfig]
+    active: Callable[[], Awaitable[ActiveAutopilotConfig]]
     """Returns the thresholds that are in use."""
     _tracker: HealthTracker = Factory(HealthTracker)
     _term: int = 0
@@ -171,6 +171,7 @@ class Autopilot:
 
     async def health(self) -> HealthReport:
         """Return the health of all servers, as this one sees it."""
+        config = (await self.active()).config
         # A server that is promoted during the measurement has answered as a learner, so it is not
         # counted as a healthy voter yet.
         measured = {*self._members.voters}
@@ -184,7 +185,7 @@ class Autopilot:
         )
         healthy = {one.name for one in servers if one.healthy}
         voting = healthy & measured & {*members.voters}
-        wanted = min(max(self.active().config.voters_min, len(members.everyone)), SERVERS_MAX)
+        wanted = min(max(config.voters_min, len(members.everyone)), SERVERS_MAX)
         return HealthReport(
             healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
             failure_tolerance=len(voting) - len(members.voters) // 2 - 1,
@@ -274,10 +275,11 @@ class Autopilot:
     async def _converge(self) -> float:
         """Make changes until none is needed; return the seconds until the next check."""
         while self._server.is_leader:
+            config = (await self.active()).config
             problems = await self._measure()
             fit = await self._check_classes(problems)
             async with self._changing:
-                decision = decide(self._members, self._states(problems, fit), self.active().config)
+                decision = decide(self._members, self._states(problems, fit), config)
                 if decision is None:
                     break
                 members, why = decision
@@ -286,7 +288,7 @@ class Autopilot:
                 text = "autopilot: %(change)s"
                 log_event(WARNING if lost else INFO, "autopilot", text, change=why)
                 await self._change(members)
-        return self.active().config.interval
+        return (await self.active()).config.interval
 
     async def _measure(self) -> dict[str, str]:
         """Ask all servers whether they are ready; return the problem of each, or "", by name."""

@@ -137,7 +137,8 @@ class Membership:
         state: S,
         *,
         waiting: Callable[[str], None] = lambda _reason: None,
-        settings: Callable[[quorum.Replica[S]], ActiveAutopilotConfig | None] = lambda _: None,
+        settings: Callable[[quorum.Replica[S]], Awaitable[ActiveAutopilotConfig | None]]
+        | None = None,
         **options: Any,
     ) -> AsyncIterator[FormedServer[S]]:
         """Bootstrap a cluster or be admitted to one, however long that takes; then run a replica.
@@ -158,10 +159,11 @@ class Membership:
             status.state = reason
             waiting(reason)
 
-        def active() -> ActiveAutopilotConfig:
+        async def active() -> ActiveAutopilotConfig:
             found = None
-            with suppress(CatalogError):  # this server has no state that it may use
-                found = settings(replica)
+            # This server may have no state that it can use, or wait for that of the leader.
+            with suppress(CatalogError), trio.move_on_after(config.raft.election_timeout):
+                found = settings and await settings(replica)
             return found or ActiveAutopilotConfig(config.autopilot)
 
         await BootstrapTask(config, home, self.gossip, self.agents, network).run(wait)

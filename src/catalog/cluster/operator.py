@@ -92,7 +92,7 @@ class Operator:
         async def here(autopilot: Autopilot, server: quorum.Server) -> ActiveAutopilotConfig:
             check_leader(server)
             await self._confirm(server)
-            return autopilot.active()
+            return await autopilot.active()
 
         return await self._run(caller, Operator.autopilot_config, here, forward=forward)
 

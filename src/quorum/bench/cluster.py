@@ -12,19 +12,15 @@ Each program may know further orders and fields. It reports an error as {"ev": "
 
 from __future__ import annotations
 
-import atexit
 import json
 import os
-import random
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Generator, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from itertools import islice
 from pathlib import Path
 from statistics import median
 from typing import Any, Final
@@ -34,6 +30,7 @@ from attrs import define, field, frozen
 
 from quorum.settings import PREFIX
 from quorumkit.nursery import background_tasks
+from quorumkit.ports import free_ports
 from quorumkit.system import NEW_PROCESS_GROUP
 
 READY_SECONDS_MAX: Final = 60.0
@@ -42,10 +39,6 @@ HINT_SECONDS: Final = 10.0
 """After this time the user is told which program is not ready yet."""
 START_SECONDS: Final = 3.0
 """The usual time until a new cluster has a leader, for estimates."""
-PORTS: Final = range(10_000, 20_000)
-"""They are below the ephemeral ports, so no connection takes one while its node is starting."""
-BLOCK_PORTS: Final = 50
-"""The number of ports that a process claims at a time."""
 
 
 class Failed(Exception):
@@ -262,41 +255,3 @@ async def _kill(process: trio.Process) -> None:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
     process.kill()
-
-
-def _own_ports() -> Generator[int, None, None]:
-    """Yield ports from blocks that no other process is using, until there is no such block.
-
-    A port looks free until its node has started. So a process claims a whole block, by binding
-    the first port of it.
-    """
-    blocks = list(PORTS[::BLOCK_PORTS])
-    random.shuffle(blocks)
-    has_claimed = True
-    while has_claimed:
-        has_claimed = False
-        for first in blocks:
-            with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as claim:
-                claim.bind(("127.0.0.1", first))
-                has_claimed = True
-                yield from range(first + 1, first + BLOCK_PORTS)
-
-
-_next_ports = _own_ports()
-atexit.register(_next_ports.close)
-
-
-def free_ports(count: int) -> list[int]:
-    """Return free ports, which differ from those of recent calls, also in other processes."""
-    ports = list(islice(filter(_is_free, islice(_next_ports, len(PORTS))), count))
-    if len(ports) < count:
-        raise Failed(f"fewer than {count} ports are free in {PORTS}")
-    return ports
-
-
-def _is_free(port: int) -> bool:
-    with suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-        tcp.bind(("127.0.0.1", port))
-        udp.bind(("127.0.0.1", port))
-        return True
-    return False

@@ -125,14 +125,14 @@ class QueryRunner:
 
     async def answer(self, query: Query) -> Any:
         """Return the exported result of a query."""
-        answer = self.answer_here if self.machine.in_thread else self.answer_or_postpone
+        answer = self._answer_here if self.machine.in_thread else self.answer_or_postpone
         try:
             return await self.server.look(partial(answer, query))
         except Postponed as postponed:
             finish = postponed.finish
         return await finish()
 
-    def answer_here(self, query: Query) -> Any:
+    def _answer_here(self, query: Query) -> Any:
         """Answer in this thread, however long that takes."""
         refuse_if_outvoted(self.server)
         return query.export(self.machine.look(partial(query.run, self.machine.number)))
@@ -140,7 +140,7 @@ class QueryRunner:
     def answer_or_postpone(self, query: Query) -> Any:
         """Answer in the event loop, or raise `Postponed` if that may take long."""
         if self._is_simulated:
-            return self.answer_here(query)
+            return self._answer_here(query)
         refuse_if_outvoted(self.server)
         code = query.code
         if (seconds := self._seconds.get(code)) is None:

@@ -11,6 +11,7 @@ entries already.
 
 from __future__ import annotations
 
+from quorum.config import catch_up_bytes_max
 from quorum.core.effects import Restore, Snapshot, Trim
 from quorum.core.events import SnapshotArrived, SnapshotSent
 from quorum.core.extensions import readiness, repair
@@ -86,12 +87,12 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
         will_need = peer.snapshot or name not in state.recipients
         if will_need and peer.contact > since and log.first <= start < stop:
             size = log.size(start, stop) + ENTRY_BYTES * (stop - start)
-            if size <= config.catch_up_bytes_max:
+            if size <= catch_up_bytes_max(config):
                 keep = max(keep, stop - start)
             elif peer.snapshot:
                 text = (
                     "drops entries that a follower needs after its snapshot, so it needs another "
-                    "one: raise catch_up_bytes_max or snapshot_rate"
+                    "one: raise snapshot_bytes above 256 MiB, or snapshot_rate"
                 )
                 state.warn("catch_up_failed", text)
     return keep

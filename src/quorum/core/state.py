@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 
-from quorum.config import Config
+from quorum.config import Config, unapplied_bytes_max
 from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Announce, Effect, Refusal, Refuse, Report, Role, Send
 from quorum.core.events import Tag
@@ -495,7 +495,7 @@ class State:
     def is_backlogged(self) -> bool:
         """True if the committed entries that are not applied exceed `unapplied_bytes_max`."""
         size = self.backlog.size(self.log, self.applied, self.commit)
-        return size >= self.config.unapplied_bytes_max
+        return size >= unapplied_bytes_max(self.config)
 
     @property
     def is_paused(self) -> bool:

@@ -210,6 +210,11 @@ class Sessions(StateMachine):
         that split. So they are released in the order of the log.
         """
 
+    @staticmethod
+    def is_request(payload: bytes) -> bool:
+        """Return whether a session has proposed this payload of an entry."""
+        return payload.startswith(MAGIC)
+
     def __len__(self) -> int:
         return len(self._sessions)
 

@@ -59,7 +59,7 @@ class StateMachine(ABC):
     """Set this to True to give a slow machine a thread of its own, so that heartbeats continue.
 
     Then read it only through `Server.look`. While it lags by more than
-    `Config.unapplied_bytes_max`, commands raise `Overloaded`.
+    twice `Config.snapshot_bytes`, commands raise `Overloaded`.
     """
 
     @abstractmethod

@@ -106,6 +106,8 @@ class Replica(Generic[S]):
     if not TYPE_CHECKING:  # type checkers say so themselves
 
         def __getattr__(self, name: str) -> Any:
+            if name == "peek":
+                raise AttributeError("`peek` is gone since 0.6: use `await replica.look(...)`")
             raise AttributeError(
                 f"a replica has no {name!r}: for a command of its object use `do(Class.{name}, "
                 f"...)`, for anything else `read(lambda it: it.{name})`"
@@ -206,10 +208,11 @@ class Replica(Generic[S]):
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Like `peek`, but outside the event loop if the result is large or the query is slow.
+        """Call `question` on the local object, which may be stale, and return its result.
 
-        If a restarted server is waiting for the leader's state, this waits too, while `peek`
-        raises.
+        It works without a majority. A restarted server shows at least what it had shown before, and
+        waits if it must first get that from the leader. Raises `StateDiffers` while the state is
+        known to be wrong, and `Stopped`.
         """
         result: R = await self._session.queries.answer(self._query(question, args, kwargs))
         return result
@@ -224,25 +227,6 @@ class Replica(Generic[S]):
         """
         current_at = self._session.queries.current_at
         return await self.look(question, *args, **kwargs), current_time() - current_at
-
-    def peek(
-        self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
-    ) -> R:
-        """Call `question` on the local object, which may be stale, and return its result.
-
-        A restarted server shows at least what it had shown before. If it has to get that state
-        from the leader first, this raises `Unavailable`, whereas `look` and `watch` wait. All three
-        raise `StateDiffers` while the state is known to be wrong.
-        """
-        if not has_state(self.server):
-            raise Unavailable(
-                "this server waits for the leader's state: use `await replica.look(...)`, which "
-                "waits for it"
-            )
-        if self._in_thread:
-            raise TypeError("another thread changes this object: use `await replica.look(...)`")
-        result: R = self._session.queries.answer_here(self._query(question, args, kwargs))
-        return result
 
     def _ask(self, question: Callable[..., R], args: Any, kwargs: Any) -> R:
         result: R = self._session.queries.answer_or_postpone(self._query(question, args, kwargs))
@@ -549,7 +533,7 @@ async def _expire(part: Replica[Expiring]) -> None:
     """Run the expiry timer of one part of the replicated object."""
     await expire_while_leading(
         part.server,
-        next_expiry=lambda: part._state.next_expiry(),  # noqa: SLF001, PLW0108 - `peek` may refuse
+        next_expiry=lambda: part._state.next_expiry(),  # noqa: SLF001, PLW0108 - `look` may wait
         tick=lambda: part.do(Expiring.tick),
     )
 

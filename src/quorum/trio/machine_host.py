@@ -23,7 +23,7 @@ from threading import Thread
 from typing import BinaryIO, Final, TypeVar
 
 import trio
-from attrs import evolve, fields
+from attrs import evolve
 
 from quorum.config import Config
 from quorum.core.events import Recovered
@@ -51,11 +51,8 @@ T = TypeVar("T")
 CHECKPOINT: Final = b"quorum.checkpoint/1\n"
 """The data of the snapshot that stands for the state of a machine on disk."""
 
-ON_DISK_DEFAULTS: Final = {
-    "snapshot_bytes": 16 << 20,
-    "unapplied_bytes_max": 32 << 20,
-}
-"""Defaults of `Config` for a machine on disk. Checkpoints are cheap, so the log can be short."""
+ON_DISK_SNAPSHOT_BYTES: Final = 16 << 20
+"""The default of `Config.snapshot_bytes` for a machine on disk, whose checkpoints are cheap."""
 
 SHORT_SECONDS: Final = 0.005
 """How long the event loop blocks for a call in the machine's thread, before it awaits the call.
@@ -123,13 +120,10 @@ class MachineHost:
         self.index = self._on_disk.open(self.directory)
 
     def adapt(self, config: Config) -> Config:
-        """Return the settings, with `ON_DISK_DEFAULTS` if the machine is on disk."""
-        if self.directory is None:
+        """Return the settings, with a shorter log if the machine is on disk."""
+        if self.directory is None or config.snapshot_bytes != Config().snapshot_bytes:
             return config
-        unchanged = {
-            each.name for each in fields(Config) if getattr(config, each.name) == each.default
-        }
-        return evolve(config, **{n: v for n, v in ON_DISK_DEFAULTS.items() if n in unchanged})  # type: ignore[arg-type]
+        return evolve(config, snapshot_bytes=ON_DISK_SNAPSHOT_BYTES)
 
     def mark_in(self, found: Recovered) -> SnapshotMark | None:
         """Return the mark of the last entry that a machine on disk has applied.

@@ -14,7 +14,6 @@ from attrs import evolve
 
 import catalog
 import rumor
-from benchmarks.raft.cluster import free_ports
 from catalog import AgentConfig, Unavailable
 from catalog.client.remote import RemoteAgent
 from catalog.cluster.sockets import open_network
@@ -27,6 +26,7 @@ from catalog.port.network import REGISTRY
 from quorum.cli.app import main
 from quorumkit.addresses import parse_address
 from quorumkit.nursery import background_tasks
+from quorumkit.ports import free_ports
 
 QUICK = AutopilotConfig(interval=0.1, stable_seconds=0.1)
 SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}

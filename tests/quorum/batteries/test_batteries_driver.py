@@ -178,4 +178,4 @@ async def test_a_setting_is_watched(apps: list[Replica[App]], autojump_clock):
     assert await anext(news) is None
     await here.do(Value.put, 5)
     assert 5 == await anext(news)
-    assert (1, 5) == there.peek(Value.versioned)
+    assert (1, 5) == await there.look(Value.versioned)

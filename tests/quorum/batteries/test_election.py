@@ -97,7 +97,7 @@ async def test_a_job_that_returns_runs_once_for_each_holder(autojump_clock):
     ):
         await trio.sleep(40)
         assert 1 == len(tokens)
-        cluster.network.isolate(cluster.replicas["n3"].peek(lambda lock: lock.holder))
+        cluster.network.isolate(await cluster.replicas["n3"].look(lambda lock: lock.holder))
         await trio.sleep(40)
         assert 2 == len(tokens)
         cluster.network.heal()

@@ -463,12 +463,12 @@ def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
             assert notes.read(Notes.all) == [2]
 
 
-@pytest.mark.parametrize("method", ["read", "peek", "watch"])
+@pytest.mark.parametrize("method", ["read", "look", "watch"])
 @pytest.mark.parametrize("kind", [Notes, NotesInThread])
 def test_a_query_that_exits_reaches_only_its_own_thread(kind, method):
     """It runs in the trio thread, which all replicas of the process share."""
     with blocking.open_replica("a", kind(), **parts()[1]) as notes, blocking.fail_after(30):
-        ask = getattr(notes, "look" if method == "peek" and kind is NotesInThread else method)
+        ask = getattr(notes, method)
         with pytest.raises(SystemExit):
             next(ask(Notes.leave))
         assert notes.do(Notes.add, 1) == 1

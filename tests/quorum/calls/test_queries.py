@@ -112,7 +112,7 @@ async def test_no_command_changes_a_result_while_a_thread_copies_it(monkeypatch)
 
 
 def test_the_facades_copy_large_results_outside_the_loop(monkeypatch):
-    """`read`, `peek` and `watch` take different ways to the trio thread."""
+    """`read`, `look` and `watch` take different ways to the trio thread."""
     in_loop = []
 
     def note_copy(order, _memo):
@@ -122,14 +122,14 @@ def test_the_facades_copy_large_results_outside_the_loop(monkeypatch):
     async def use_asyncio():
         async with aio.open_replica("a", Shop(), **parts()[1]) as shop:
             await shop.do(Shop.add, 50)
-            assert await shop.read(Shop.listing) == await shop.peek(Shop.listing) == ORDERS
+            assert await shop.read(Shop.listing) == await shop.look(Shop.listing) == ORDERS
             assert await anext(shop.watch(Shop.listing)) == ORDERS
 
     monkeypatch.setattr(Order, "__deepcopy__", note_copy, raising=False)
     asyncio.run(use_asyncio())
     with blocking.open_replica("a", Shop(), **parts()[1]) as shop:
         shop.do(Shop.add, 50)
-        assert shop.read(Shop.listing) == shop.peek(Shop.listing) == ORDERS
+        assert shop.read(Shop.listing) == shop.look(Shop.listing) == ORDERS
         assert next(shop.watch(Shop.listing)) == ORDERS
     assert set(in_loop) == {False}
 

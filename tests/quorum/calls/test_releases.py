@@ -590,7 +590,7 @@ async def test_the_only_server_migrates_before_its_block_begins(autojump_clock, 
         for _ in range(2):
             await ann.do(Old.add, Job("a"))
     async with serve(release()) as ann:
-        assert names == ann.peek(lambda it: [job.name for job in it.jobs])
+        assert names == await ann.look(lambda it: [job.name for job in it.jobs])
 
 
 @pytest.mark.long

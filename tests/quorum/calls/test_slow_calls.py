@@ -10,11 +10,11 @@ import trio
 from attrs import define, field
 
 import quorum
-from benchmarks.raft.cluster import free_ports
 from quorum import Unavailable, blocking, command, migration
 from quorum.remote import service
 from quorum.remote.core import client as client_core
 from quorum.remote.core import connection
+from quorumkit.ports import free_ports
 from tests.quorum.disk_cluster import until
 
 CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)

@@ -11,7 +11,6 @@ import trio
 from attrs import define, field
 
 import quorum
-from benchmarks.raft.cluster import free_ports
 from quorum import Members, MemoryStorage, backup
 from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
 from quorum.cli.app import main
@@ -19,6 +18,7 @@ from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
 from quorumkit.cluster_ids import succeeds
+from quorumkit.ports import free_ports
 
 QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.1)
 ALONE = Members(voters=("n1",))

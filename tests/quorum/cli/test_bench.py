@@ -200,18 +200,3 @@ def test_an_interrupt_leaves_no_process_and_no_directory(tmp_path, number):
     assert not list(tmp_path.iterdir())
     assert process.returncode == 130
     assert "Traceback" not in notes
-
-
-def test_a_port_that_is_not_bound_yet_is_given_to_no_other_process():
-    """Two benchmarks or demos may start together. The other one is offered only our block."""
-    first = cluster.free_ports(1)[0] // cluster.BLOCK_PORTS * cluster.BLOCK_PORTS
-    other = f"""
-from quorum.bench import cluster
-cluster.PORTS = range({first}, {first + cluster.BLOCK_PORTS})
-cluster.free_ports(1)
-"""
-    ended = subprocess.run(
-        [sys.executable, "-c", other], capture_output=True, text=True, check=False
-    )
-
-    assert "fewer than 1 ports are free" in ended.stderr

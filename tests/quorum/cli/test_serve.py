@@ -11,10 +11,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from benchmarks.raft.cluster import free_ports
 from quorum import blocking
 from quorum.batteries import Counter
 from quorum.cli.app import COMMANDS, main
+from quorumkit.ports import free_ports
 from tests.quorum.net.test_tls import Issuer
 
 SERVE = ("serve", "quorum.batteries:Counter")

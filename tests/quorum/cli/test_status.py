@@ -8,7 +8,6 @@ from contextlib import ExitStack
 import pytest
 from attrs import evolve
 
-from benchmarks.raft.cluster import free_ports
 from quorum import blocking
 from quorum.batteries import Counter
 from quorum.cli import serve, status
@@ -16,6 +15,7 @@ from quorum.cli.app import main
 from quorum.core.messages import Members
 from quorum.remote.core.connection import Greeting
 from quorum.settings import load_settings
+from quorumkit.ports import free_ports
 
 ADDRESS = "127.0.0.1:7000"
 
@@ -86,7 +86,7 @@ def test_a_server_for_development_grows_to_three(tmp_path, capsys):
         assert ["leader", "voter", "voter"] == sorted(row.split()[2] for row in rows.values())
         assert 1 == len({row.split()[4] for row in rows.values()})
     with ExitStack() as stack:
-        assert 42 == start("n1", name="n1", members=members).peek(Counter.get)
+        assert 42 == start("n1", name="n1", members=members).look(Counter.get)
         rows = wait_for_status(capsys, addresses["n1"], lambda code, _: code == 1)
         assert "not ready: no leader is known" in rows["n1"]
         assert "no answer" in rows["n2"]

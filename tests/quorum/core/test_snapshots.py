@@ -5,9 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from attrs import evolve
 
-from quorum.config import Config, Tuning
+from quorum.config import Config, Tuning, tuned
 from quorum.core.effects import Apply, Persist, Report, Restore, Role, SendSnapshot, Snapshot, Trim
 from quorum.core.events import (
     Compacted,
@@ -359,12 +358,12 @@ def test_the_log_is_kept_for_a_follower_that_receives_a_snapshot(make_group):
 
 def test_the_log_that_is_kept_for_a_follower_has_a_limit(make_group):
     """Beyond it the leader warns, and names the setting."""
-    group = with_snapshot_on_its_way(make_group, evolve(SMALL, catch_up_bytes_max=1000))
+    group = with_snapshot_on_its_way(make_group, tuned(SMALL, catch_up_bytes_max=1000))
     fill(group, "a", 50)
 
     statistics = group.nodes["a"].statistics()
     assert statistics.first_index == statistics.snapshot_index - 1
-    assert "catch_up_bytes_max" in group.effects("a", Report)[-1].text
+    assert "raise snapshot_bytes" in group.effects("a", Report)[-1].text
 
 
 def test_a_follower_gets_one_snapshot_at_a_time(make_group):

@@ -226,7 +226,7 @@ async def test_the_context_of_the_process_does_not_reach_a_migration(autojump_cl
     with decimal.localcontext(prec=3):
         async with open_cluster(Share, names=["a"]) as cluster:
             await cluster.servers["a"].upgrade(2)
-            assert "0." + "3" * 28 == cluster.replicas["a"].peek(lambda it: it.part)
+            assert "0." + "3" * 28 == await cluster.replicas["a"].look(lambda it: it.part)
 
 
 async def test_the_server_stops_and_applies_the_entry_after_its_restart(

@@ -17,7 +17,6 @@ from uuid import UUID
 import pytest
 from pydantic import BaseModel
 
-from benchmarks.raft.cluster import free_ports
 from quorum import Replicated, SnapshotFailed, blocking, command
 from quorum.cli.app import main
 from quorum.core.messages import Entries
@@ -26,6 +25,7 @@ from quorum.metrics import ServerCollector
 from quorum.objects.commands import CommandMethod, command_of, encode
 from quorum.objects.mismatches import TolerantForm
 from quorum.objects.object_graph import DEPTH_MAX, difference
+from quorumkit.ports import free_ports
 
 
 class Colour(Enum):

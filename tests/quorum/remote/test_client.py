@@ -13,13 +13,13 @@ import trio
 from attrs import define, field, frozen
 
 import quorum
-from benchmarks.raft.cluster import free_ports
 from quorum import aio, blocking, command
 from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
 from quorum.cli.app import main
 from quorum.net.framing import MAGIC, PREFIX, frame
 from quorum.objects.commands import encode
 from quorum.remote import protocol, service
+from quorumkit.ports import free_ports
 from tests.quorum.disk_cluster import until
 from tests.quorum.net.test_tls import Issuer
 

@@ -12,13 +12,13 @@ import trio
 
 import quorum
 from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
-from quorum.bench.cluster import free_ports
 from quorum.calls import batches
 from quorum.net import client_port, connection
 from quorum.net.framing import MAGIC, PREFIX
 from quorum.remote import answers, protocol
 from quorum.remote.core import client as client_core
 from quorumkit.addresses import parse_address
+from quorumkit.ports import free_ports
 from quorumkit.system import allow_open_files
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.remote.test_client import App, Servers, current_connection

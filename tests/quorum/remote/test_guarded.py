@@ -292,7 +292,7 @@ async def test_a_class_that_checks_nobody_needs_no_barrier(monkeypatch):
         monkeypatch.setattr(quorum.Server, "read_barrier", lambda _: trio.Event().wait())
         for door in (replica, client):
             await door.with_token(EVA).do(Door.enter)
-        assert replica.peek(lambda it: it.visitors[1:]) == (caller_of(EVA),) * 2
+        assert await replica.look(lambda it: it.visitors[1:]) == (caller_of(EVA),) * 2
 
 
 async def test_a_server_that_lags_lets_nobody_in_after_the_checks_have_begun(autojump_clock):

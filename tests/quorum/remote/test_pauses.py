@@ -9,8 +9,8 @@ import trio
 
 from quorum import blocking
 from quorum.batteries import Counter, LeaseLost, Lock, hold
-from quorum.bench.cluster import free_ports
 from quorum.testing import open_cluster
+from quorumkit.ports import free_ports
 from tests.quorum.cli.test_serve import start  # noqa: F401 - a fixture
 
 

@@ -17,7 +17,6 @@ from quorum import (
     QuorumError,
     Replicated,
     StateDiffers,
-    Unavailable,
     command,
 )
 from quorum.batteries import Counter
@@ -180,11 +179,11 @@ async def test_a_stopped_leader_runs_no_edited_command_that_a_follower_has_appli
         async with loop_of(leader).applier.paused():
             with trio.move_on_after(0.3):
                 await servers.add(leader.id, "dan")
-            assert [*NAMES, "dan"] == servers.replicas[follower].peek(lambda it: it.names)
+            assert [*NAMES, "dan"] == await servers.replicas[follower].look(lambda it: it.names)
             await servers.end(leader.id, kill=False)
         await servers.run(SUFFIXED, leader.id)
-        with pytest.raises(Unavailable, match="waits for the leader's state"):
-            servers.replicas[leader.id].peek(lambda it: it.names)
+        with pytest.raises(trio.TooSlowError), trio.fail_after(0.001):
+            await servers.replicas[leader.id].look(lambda it: it.names)
         assert await servers.is_ready_soon(leader.id)
         assert [*NAMES, "dan"] == await servers.names(leader.id)
 
@@ -320,13 +319,13 @@ async def test_a_server_whose_replay_differs_takes_the_leaders_state(autojump_cl
         await servers.end("a", kill=True)
         await servers.run(edit, "a")
         replica = servers.replicas["a"]
-        with pytest.raises(Unavailable, match="waits for the leader's state"):
-            replica.peek(lambda it: it.names)
+        with pytest.raises(trio.TooSlowError), trio.fail_after(0.001):
+            await replica.look(lambda it: it.names)
         assert NAMES == await anext(replica.watch(lambda it: it.names))
         assert await servers.is_ready_soon("a")
         await servers.end(kill=True)
         await servers.run(edit, "a")
-        assert NAMES == servers.replicas["a"].peek(lambda it: it.names)
+        assert NAMES == await servers.replicas["a"].look(lambda it: it.names)
 
 
 @pytest.mark.parametrize("users", [NAMES, ["al"]])
@@ -400,7 +399,7 @@ async def test_a_restarted_server_shows_its_state_without_a_leader(autojump_cloc
         await servers.names("a")
         await servers.end(kill=kill)
         await servers.run(OLD, "a")
-        assert NAMES == servers.replicas["a"].peek(lambda it: it.names)
+        assert NAMES == await servers.replicas["a"].look(lambda it: it.names)
 
 
 async def test_a_restarted_server_is_ready_only_after_a_comparison(autojump_clock):

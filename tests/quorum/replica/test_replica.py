@@ -188,7 +188,7 @@ async def test_reads_return_copies(replicas, autojump_clock):
     await replicas[0].do(Counter.add, 5)
     numbers = await replicas[0].read(lambda counter: counter.numbers)
     numbers.append(6)
-    assert [5] == replicas[0].peek(lambda counter: counter.numbers)
+    assert [5] == await replicas[0].look(lambda counter: counter.numbers)
 
 
 async def test_time_and_index_come_from_the_log(replicas, autojump_clock):

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import quorum
 from quorum.batteries import Counter
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 
 async def test_a_write_that_is_acknowledged_after_a_revert_is_stored(tmp_path):

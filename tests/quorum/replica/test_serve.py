@@ -9,13 +9,13 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from benchmarks.raft.cluster import free_ports
 from quorum import Config, ConfigError, StorageError, aio, blocking, serve
 from quorum.batteries import Counter
 from quorum.cli.app import main
 from quorum.errors import AlreadyFounded
 from quorum.health import check
 from quorum.storage.journal_storage import JournalStorage
+from quorumkit.ports import free_ports
 
 FAST = Config(heartbeat=0.02, election_timeout=0.1)
 

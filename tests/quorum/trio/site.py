@@ -8,11 +8,11 @@ from functools import partial
 import trio
 
 import quorum
-from benchmarks.raft.cluster import free_ports
 from quorum import Config
 from quorum.batteries import Counter
 from quorum.health import check
 from quorumkit.addresses import parse_address
+from quorumkit.ports import free_ports
 from tests.quorum.net.helpers import wait_until
 
 QUICK = Config(heartbeat=0.03, election_timeout=0.3)

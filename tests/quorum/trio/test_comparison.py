@@ -218,7 +218,7 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
         with pytest.raises(StateDiffers):
             await cluster.replicas[victim].read(lambda ledger: ledger.total)
         with pytest.raises(StateDiffers):
-            cluster.replicas[victim].peek(lambda ledger: ledger.total)
+            await cluster.replicas[victim].look(lambda ledger: ledger.total)
         with pytest.raises(StateDiffers):
             await anext(cluster.replicas[victim].watch(lambda ledger: ledger.total))
         with pytest.raises(StateDiffers, match="Nothing was written") as refusal:
@@ -426,7 +426,7 @@ async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(
         with trio.fail_after(10):
             while not await cluster.replicas[victim].is_ready():  # noqa: ASYNC110 - as a probe does
                 await trio.sleep(0.01)
-        assert 30 == cluster.replicas[victim].peek(lambda ledger: ledger.total)
+        assert 30 == await cluster.replicas[victim].look(lambda ledger: ledger.total)
 
 
 @pytest.mark.usefixtures("unrepaired")

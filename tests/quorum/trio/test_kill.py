@@ -33,8 +33,8 @@ from quorum import (
     TcpLinks,
     open_server,
 )
-from quorum.bench.cluster import free_ports
 from quorum.config import Tuning
+from quorumkit.ports import free_ports
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 from tests.simulation.raft.world.machines import Lists
 

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 import quorum
-from benchmarks.raft.cluster import free_ports
 from quorum import Config, Members, MemoryStorage, TcpLinks
 from quorum.batteries import Counter
 from quorum.health import check
+from quorumkit.ports import free_ports
 
 QUICK = Config(heartbeat=0.02, election_timeout=0.1)
 FOUNDER = Members(voters=("ann",))

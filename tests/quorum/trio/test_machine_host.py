@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 import pytest
 import trio
 import trio.testing
-from attrs import define, evolve, field
+from attrs import define, field
 
 from quorum import (
     Config,
@@ -57,7 +57,7 @@ COMMANDS = [b"%d" % number for number in range(35)]
 @pytest.mark.long
 async def test_a_slow_machine_causes_back_pressure_and_no_election(nursery, tmp_path):
     """The leader refuses commands while too many wait, and all accepted ones are applied."""
-    config = evolve(SMALL_LOG, unapplied_bytes_max=10_000)
+    config = tuned(SMALL_LOG, unapplied_bytes_max=10_000)
     cluster = await start_cluster(nursery, tmp_path, SlowJournal, config=config)
     leader = await cluster.leader()
     machine, term = cluster.machines[leader.id], leader.term
@@ -131,7 +131,7 @@ async def test_a_follower_collects_entries_until_somebody_needs_them(
 
 
 async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
-    """`peek` would race with the commands, so it names `look`."""
+    """A query in the event loop would race with the commands."""
 
     @define
     class Counter:
@@ -148,8 +148,7 @@ async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
     assert not await ann.do(Counter.add, 2)
     assert (2, False) == await ann.read(lambda it: (it.total, trio.lowlevel.in_trio_run()))
     assert 2 == await anext(ann.watch(lambda it: it.total))
-    with pytest.raises(TypeError, match=r"replica\.look"):
-        ann.peek(lambda it: it.total)
+    assert not await ann.look(lambda _: trio.lowlevel.in_trio_run())
 
 
 async def test_a_watch_that_is_cancelled_during_its_query_misses_nothing(nursery, tmp_path):

@@ -11,10 +11,10 @@ import trio
 import trio.testing
 
 import quorum
-from benchmarks.raft.cluster import free_ports
 from quorum import Config, Indeterminate, Members, MemoryNetwork, MemoryStorage, Unavailable
 from quorum.batteries import Counter
 from quorum.health import check
+from quorumkit.ports import free_ports
 from tests.quorum.trio.test_full_disk import Counter as Padded
 
 NAMES = ("ann", "bob", "cem")

@@ -239,7 +239,7 @@ async def _eventually(world: World, check: Callable[[], None]) -> None:
 def _state(world: World, number: int = 0) -> dict[str, Any]:
     replica = world.servers[number].replica
     assert replica is not None, "all servers have answered a read since the last fault"
-    return asdict(replica.peek(lambda shop: shop))
+    return asdict(replica._ask(lambda shop: shop, (), {}))
 
 
 def _check_replicas(world: World) -> None:

@@ -14,11 +14,11 @@ from typing import TypeAlias
 import pytest
 import trio
 
-from benchmarks.raft.cluster import free_ports
 from catalog import Agent, AgentConfig, Service, Status, TtlCheck
 from catalog.node.reconcile import SERVERS
 from catalog_agent.cli import main
 from catalog_agent.registry import open_agent
+from quorumkit.ports import free_ports
 
 Capture: TypeAlias = pytest.CaptureFixture[str]
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]

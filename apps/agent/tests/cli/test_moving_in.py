@@ -22,7 +22,7 @@ from catalog import AccessConfig, AgentConfig, PermissionDenied, StartError
 from catalog.registry.access.part import Tokens
 from catalog_agent.cli import main
 from catalog_agent.registry import open_agent
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 from tests.compatibility.test_rolling_upgrade import OLD_COMMIT, PATIENCE_SECONDS, ROOT, old
 
 __all__ = ["old"]

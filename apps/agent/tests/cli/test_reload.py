@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from benchmarks.raft.cluster import free_ports
 from catalog import connect
 from catalog.node.reconcile import SERVERS
 from catalog.operator import AgentControl
+from quorumkit.ports import free_ports
 from quorumkit.secret import new_secret
 from tests.catalog.conftest import PATIENCE
 

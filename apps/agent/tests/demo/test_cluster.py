@@ -19,7 +19,7 @@ from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.http.server import serve_http
 from catalog_agent.registry import open_agent
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 LIMIT_SECONDS = 60
 HOST = "127.0.0.1"

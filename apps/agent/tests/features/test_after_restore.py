@@ -98,14 +98,17 @@ async def test_an_abandoned_restore_leaves_nothing_behind(autojump_clock):
     """Its chunks expire on all servers although nothing else is written."""
     async with open_one(servers=3) as cluster:
 
-        def chunks() -> list[int]:
-            return [one.replica.peek(lambda it: len(it.restores.chunks)) for one in cluster.servers]
+        async def chunks() -> list[int]:
+            return [
+                await one.replica.look(lambda it: len(it.restores.chunks))
+                for one in cluster.servers
+            ]
 
         await (await cluster.leader()).do(Restores.add, "a", 0, b"first", is_last=False)
         await trio.sleep(ABANDONED_SECONDS - 1)
-        assert [1, 1, 1] == chunks()
+        assert [1, 1, 1] == await chunks()
         await trio.sleep(3)
-        assert [0, 0, 0] == chunks()
+        assert [0, 0, 0] == await chunks()
 
 
 async def test_only_the_last_chunk_leaves_a_restore_in_doubt(store, backup):

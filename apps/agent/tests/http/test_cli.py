@@ -14,7 +14,7 @@ import httpx
 import pytest
 import trio
 
-from benchmarks.raft.cluster import free_ports
+from quorumkit.ports import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -12,7 +12,8 @@ import linecache
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from logging import ERROR
+from functools import partial
+from logging import ERROR, getLogger
 from typing import Any
 
 from patroni import dcs, global_config
@@ -20,8 +21,10 @@ from patroni.exceptions import DCSError, PatroniFatalException
 
 from quorum import QuorumError
 from quorum.batteries import Change, Lease, Leases
-from quorum.log import log_event
 from quorum_patroni.store import Store
+from quorumkit import event_log
+
+log_event = partial(event_log.log_event, getLogger("quorum"))
 
 STATUS_SECONDS = 1.0
 """The timeout of writes that Patroni repeats in each cycle. Its time budget for demoting a primary

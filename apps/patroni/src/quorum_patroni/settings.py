@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorum.config import Config
-from quorum.errors import ConfigError
-from quorum.net.tls import Tls
+from quorum import Config, ConfigError, Tls
 from quorum.settings import Settings
 from quorumkit.settings import make
 

@@ -11,12 +11,12 @@ from typing import Any, TypeVar
 import trio
 
 import quorum
-from quorum import Indeterminate, QuorumError, Replica, Server, open_replica
+from quorum import Indeterminate, QuorumError, Replica, Server, Stopped, open_replica
 from quorum.batteries import Change, Changes, ChangesLost, Leases
-from quorum.facades import make_error
 from quorum_patroni.settings import server_addresses, server_settings, tls_settings
 from quorumkit.bridge.callers import Facade
 from quorumkit.bridge.from_threads import ThreadCallers, open_facade
+from quorumkit.bridge.portal import Ended
 from quorumkit.nursery import background_tasks
 
 T = TypeVar("T")
@@ -86,7 +86,7 @@ class Store:
             )
         else:
             manager = self._serve()
-        return open_facade(manager, Facade[ThreadCallers, Any], make_error).open()
+        return open_facade(manager, Facade[ThreadCallers, Any], _stopped).open()
 
     @asynccontextmanager
     async def _serve(self) -> AsyncIterator[Replica[Leases[str]]]:
@@ -111,3 +111,7 @@ class Store:
 async def _resign(server: Server) -> None:
     with suppress(QuorumError):  # the next cycle of Patroni tries again
         await server.transfer_leadership()
+
+
+def _stopped(error: Ended) -> Stopped:
+    return Stopped(error.reason, in_doubt=error.in_doubt)

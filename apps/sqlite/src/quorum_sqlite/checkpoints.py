@@ -24,7 +24,7 @@ import cbor2
 from attrs import evolve, frozen
 
 from quorum import StorageError
-from quorum.errors import how_to_rejoin
+from quorum.lowlevel import how_to_rejoin
 from quorum_sqlite.frames import DAMAGED, FrameFile, Frames, Saved
 from quorum_sqlite.pages import PageFile, packed_checksum
 from quorum_sqlite.protocol import PAGE, PAGES_MAX

@@ -15,8 +15,7 @@ from attrs import evolve
 
 from quorum import Entries, Replicated, Server, Sessions
 from quorum.batteries import Schedules
-from quorum.calls.releases import activate_release
-from quorum.machine.session_requests import MAGIC
+from quorum.lowlevel import activate_release
 from quorum_sqlite.machine import PageMachine, State, Step
 
 CALL: Final = -1
@@ -104,7 +103,7 @@ def is_call(payload: bytes) -> bool:
 
     Both follow a name in a short list. Only that name is decoded, because steps can be large.
     """
-    if payload.startswith(MAGIC):
+    if Sessions.is_request(payload):
         return True
     stream = BytesIO(payload)
     stream.seek(1)  # past the head of the list

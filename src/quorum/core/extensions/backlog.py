@@ -1,6 +1,6 @@
 """Limits the committed entries that wait for a slow state machine.
 
-Above `Config.unapplied_bytes_max` a leader refuses commands, and a follower ignores messages with
+Above `unapplied_bytes_max` a leader refuses commands, and a follower ignores messages with
 entries as if they were lost. The leader sends them again, or later a snapshot.
 """
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from quorum import Config
+from quorum.config import tuned
 from quorum.core.effects import Refusal, Refuse
 from quorum.core.events import EntriesApplied, Persisted, Proposed, Received, Recovered
 from quorum.core.messages import AppendEntries, Members, SnapshotMark
@@ -15,7 +16,7 @@ from tests.quorum.machine.test_sessions import entries_of
 def core(*voters):
     """Return the core of the server `a`, whose state machine applies nothing by itself."""
     found = Recovered(mark=SnapshotMark(members=Members(voters, cluster_id="id")))
-    return Raft("a", found, Config(unapplied_bytes_max=2500), now=0.0, random=Random(1))
+    return Raft("a", found, tuned(Config(), unapplied_bytes_max=2500), now=0.0, random=Random(1))
 
 
 def step(raft, event, now=0.0):

@@ -44,7 +44,7 @@ def test_a_member_that_does_not_catch_up_is_reported_once(make_group, missed, ne
 
 def test_members_with_slow_machines_are_not_taken_for_dead(make_group):
     """They drop the entries of the leader's probes, but still answer them."""
-    group = make_group(config=Config(unapplied_bytes_max=100))
+    group = make_group(config=tuned(Config(), unapplied_bytes_max=100))
     group.elect("a")
     for name in "cb":
         group.stuck_machines.add(name)

@@ -10,6 +10,7 @@ from functools import cache
 
 from attrs import fields
 
+from quorum.config import catch_up_bytes_max
 from quorum.core.durability import HELD_MAX
 from quorum.core.extensions.backlog import ENTRY_BYTES
 from quorum.core.forwarding import SEEN_FORWARDS_MAX
@@ -65,7 +66,7 @@ def _check_log(state: State) -> None:
     stop = log.mark.index + 1
     if stop - log.first > config.tail_entries:
         size = log.size(log.first, stop) + ENTRY_BYTES * (stop - log.first)
-        _check(state, "bytes before the snapshot", size, config.catch_up_bytes_max)
+        _check(state, "bytes before the snapshot", size, catch_up_bytes_max(config))
     if not state.snapshotting and config.tuning.snapshot_entries:
         applied = state.applying - log.mark.index
         _check(state, "applied entries after the snapshot", applied, config.tuning.snapshot_entries)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import define, field
 
 from catalog_agent.demo.relay import Relay
-from quorum.bench.cluster import free_ports
+from quorumkit.ports import free_ports
 
 HOST = "127.0.0.1"
 

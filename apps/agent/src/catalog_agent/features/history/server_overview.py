@@ -50,7 +50,7 @@ class ServerOverview:
         """Return the overview, after waiting up to `wait` seconds for another version."""
         with trio.move_on_after(wait if last_version else 0):
             await self._wait_other_version(last_version)
-        return self._server.replica.peek(lambda whole: self._report(whole, caller))
+        return await self._server.replica.look(lambda whole: self._report(whole, caller))
 
     def _report(self, whole: Any, caller: Caller) -> OverviewReport:
         may_read, now, raft = caller.may_read, round(self._wall_clock() * 1000), self._server.raft
@@ -99,11 +99,11 @@ class ServerOverview:
         return f"{whole.history.index()}-{crc32(repr((raft.term, raft.leader, ill)).encode()):x}"
 
     async def _wait_other_version(self, version: str) -> None:
-        def is_same() -> bool:
-            return self._server.replica.peek(self._version) == version
+        async def is_same() -> bool:
+            return await self._server.replica.look(self._version) == version
 
         async def watch(wait_change: Callable[[], Awaitable[object]]) -> None:
-            while is_same():
+            while await is_same():
                 await wait_change()
             nursery.cancel_scope.cancel()
 
@@ -111,7 +111,7 @@ class ServerOverview:
             nursery.start_soon(watch, self._agents.wait_change)
             nursery.start_soon(watch, partial(anext, self._server.servers.watch(History.index)))
             seen = None
-            while is_same():
+            while await is_same():
                 seen = await self._server.raft.wait_role_change(seen)
 
     def _health(self, view: NodeView) -> MemberHealth | None:
