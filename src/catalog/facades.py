@@ -1,4 +1,4 @@
-"""What `catalog.aio` and `catalog.blocking` have in common: all that needs no call into trio."""
+"""The common part of `catalog.aio` and `catalog.blocking`: all that needs no call into trio."""
 
 from __future__ import annotations
 

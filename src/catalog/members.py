@@ -1,4 +1,4 @@
-"""What an agent tells about itself, about the members of its gossip pool, and about their keys."""
+"""An agent's reports about itself, about the members of its gossip pool, and about their keys."""
 
 from __future__ import annotations
 

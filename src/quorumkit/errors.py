@@ -26,7 +26,7 @@ class ErrorWithOutcome(Exception):
 
     @property
     def reason(self) -> str:
-        """What was wrong, and the remedy, without the outcome."""
+        """The problem and its remedy, without the outcome."""
         return super().__str__()
 
     def __str__(self) -> str:

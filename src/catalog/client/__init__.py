@@ -1,1 +1,1 @@
-"""What runs in the program that uses a registry: subscriptions, locks and registered services."""
+"""The code for a program that uses a registry: subscriptions, locks and registered services."""

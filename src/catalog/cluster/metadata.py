@@ -56,7 +56,7 @@ class AgentMetadata:
     node_id: str = ""
     """The UUID of its node."""
     kind: str = REGISTRY
-    """What the server replicates."""
+    """The kind of the server: `REGISTRY` or `OBJECT`."""
     access_control: bool = False
     """True if the server checks tokens."""
 

@@ -1,4 +1,4 @@
-"""What operators are told about the servers: the Raft configuration, and their health."""
+"""The reports for operators about the servers: the Raft configuration, and their health."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent says about itself: to operators, to probes, and to the other agents."""
+"""An agent's own status, for operators, for probes, and for the other agents."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ class SavedFile(Generic[T]):
     name: str
     kind: type[T]
     remedy: str
-    """What the operator should do if the file is damaged."""
+    """The advice for the operator if the file is damaged."""
 
     def __str__(self) -> str:
         return str((self.directory or Path()) / self.name)

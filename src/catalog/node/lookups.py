@@ -49,7 +49,7 @@ UNKNOWN: Final[Reply[Any]] = Reply(None, 0, partial=True)
 
 
 class Read(NamedTuple):
-    """What a caller wants to know. Equal reads share their results."""
+    """The question of a caller. Equal reads share their results."""
 
     query: Callable[..., Reply[Any]]
     arguments: tuple[tuple[str, Any], ...]

@@ -1,4 +1,4 @@
-"""What a command or a query knows of its own call: the caller, the moment and the other parts."""
+"""The context of a running command or query: the caller, the moment and the other parts."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ class StepOutcome:
     """The outcome of one step."""
 
     values: tuple[Value, ...] = ()
-    """What it has read or written, as far as the caller may see it; none if any step has failed."""
+    """The values that it has read or written, if the caller may see them; none after a failure."""
     code: str = ""
     """The reason for its refusal, such as "conflict"; empty if it was not refused."""
     detail: str = ""

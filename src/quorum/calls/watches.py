@@ -83,7 +83,7 @@ class _SharedWatch:
     """Those of the callers that are not known to have the `last` result."""
     used_at: float = 0.0
     topics: set[Topic] = field(factory=set)
-    """What the last run has read, until any of it changes. Empty if the watch is awake."""
+    """The topics that the last run has read, until one changes. Empty if the watch is awake."""
 
     async def compare_in_thread(self, update: Update) -> Update:
         """Compare a large copy with the earlier ones, and return the update to `publish`.

@@ -17,7 +17,7 @@ KEPT_BYTES_MAX: Final = 2 << 20
 """The size of all calls and encoded answers that a server or a client keeps with their results."""
 
 ENTRY_BYTES: Final = 256
-"""What is charged for each of them in addition."""
+"""The additional charge for each of them."""
 
 
 class Immutable:

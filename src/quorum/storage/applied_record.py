@@ -30,7 +30,7 @@ _DIGEST: Final = struct.Struct(f"<QQI?{DIGEST_BYTES}s")
 
 @frozen
 class AppliedRecord:
-    """What a server knew about its state machine when it last answered."""
+    """The progress of a server's state machine at the time when it last answered."""
 
     server_id: ServerId
     code: int

@@ -1,4 +1,4 @@
-"""What a server does when its `async with` block ends, also by an error or a cancellation.
+"""The steps of a server when its `async with` block ends, also by an error or a cancellation.
 
 First a leader transfers its leadership, so that the others need not wait for an election. Then,
 when its port is closed, the server saves a snapshot and deletes the log before it. So the next

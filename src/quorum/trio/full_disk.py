@@ -1,4 +1,4 @@
-"""What a server does when its log has filled the disk. It never stops for that.
+"""The steps of a server when its log has filled the disk. It never stops for that.
 
 1. It takes a snapshot in the space of the storage's reserve, and deletes its log. Writes wait.
 2. If that makes no room, the waiting write gets that space. The server then refuses commands

@@ -32,7 +32,7 @@ It counts cluster time instead of real time, which keeps simulations determinist
 """
 
 DIGEST_COST_BYTES: Final = 4096
-"""What each digest costs in addition to its bytes."""
+"""The cost of each digest in addition to its bytes."""
 
 SYNC_SECONDS: Final = 0.5
 """The least time between two syncs of the record."""

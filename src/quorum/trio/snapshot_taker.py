@@ -97,7 +97,7 @@ class SnapshotTaker:
         self.drop_through: Index | None = None
         """If set, snapshots keep no tail of the log, until one of them covers this index."""
         self.disk_work: DiskWork | None = None
-        """What the disk is doing for the present snapshot, if anything.
+        """The disk's current work for the present snapshot, if there is any.
 
         Worker threads set it too.
         """

@@ -83,7 +83,7 @@ class Attempt:
 
 @define(eq=False)
 class _Server:
-    """What a dialler remembers about one server."""
+    """A dialler's record of one server."""
 
     address: Address
     is_named: bool
@@ -161,7 +161,7 @@ class Dialler:
 
     @property
     def problems(self) -> str:
-        """What has failed since the last connection, as text; also while a race is under way."""
+        """The failures since the last connection, as text; also while a race is under way."""
         servers = sorted(self._servers, key=lambda server: server.address)
         return "; ".join(text for server in servers for text in server.describe())
 

@@ -49,7 +49,7 @@ log = logging.getLogger("quorum.sqlite")
 
 @frozen
 class _Checkpoint:
-    """What the file `checkpoint` says."""
+    """The content of the file `checkpoint`."""
 
     index: int
     state: dict[str, Any]

@@ -29,7 +29,7 @@ MEMORY_PAGES_MAX: Final = 256
 """So many frames of a file can wait in memory. A file that never has more is not even created."""
 
 Saved = tuple[str, list[tuple[int, int, int]]]
-"""What a checkpoint knows of a file: its name, and the first frame, the size and the CRC-32 of each
+"""A checkpoint's record of a file: its name, and the first frame, the size and the CRC-32 of each
 piece of its index."""
 
 _ENTRY: Final = Struct("<III")
@@ -249,7 +249,7 @@ class Frames:
 
     @property
     def saved(self) -> Saved | None:
-        """What `load` needs for the state of the last `save`; None if that had no frames."""
+        """The argument of `load` for the state of the last `save`; None if that had no frames."""
         return (self.file.name, list(self._saved_pieces)) if self._saved_pieces else None
 
     def save(self) -> None:

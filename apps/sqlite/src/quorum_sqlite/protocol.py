@@ -43,7 +43,7 @@ CATCHING_UP: Final = (
 
 
 class Request(IntEnum):
-    """What a connection asks for. `WRITE`, `END`, `ATTACH` and `KEEP_TURN` get no reply."""
+    """The requests of a connection. `WRITE`, `END`, `ATTACH` and `KEEP_TURN` get no reply."""
 
     BEGIN_READ = 0
     BEGIN_STALE_READ = 1

@@ -189,7 +189,7 @@ class _SharedFile:
         self._states: dict[int, tuple[bytes, int]] = {}
         """The ID and the number of pages of each state, by its last frame."""
         self._first = View(file, state_id, count)
-        """What the later states read from the database file, this one reads there too."""
+        """This state reads from the database file all that the later states read there."""
         self._frames.file.create()
         unfinished = self._path.with_suffix(".new")
         try:

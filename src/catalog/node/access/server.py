@@ -1,4 +1,4 @@
-"""What servers do for access control, besides checking calls.
+"""The work of servers for access control, besides checking calls.
 
 Each server whose settings enable it writes them to the log at its start, so that all servers decide
 alike. It is turned off only when gossip shows that no server has it enabled. The leader deletes

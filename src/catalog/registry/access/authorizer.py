@@ -133,7 +133,7 @@ class CheckedCaller(Caller):
 
 @define
 class Authorizer:
-    """What one agent adds to the replicated tokens: its clock and its logs.
+    """One agent's additions to the replicated tokens: its clock and its logs.
 
     A server attaches it to its replica, where queries may use it from other threads.
     """

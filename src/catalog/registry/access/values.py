@@ -63,7 +63,7 @@ class Identity:
 
     @property
     def name_and_rules(self) -> tuple[str, tuple[Rule, ...]]:
-        """What the identity permits, under a name for explanations."""
+        """The rules of the identity, under a name for explanations."""
         read, write = Access.READ, Access.WRITE
         if self.kind == "service":
             rules: tuple[Rule, ...] = (

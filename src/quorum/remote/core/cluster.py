@@ -1,4 +1,4 @@
-"""What a client knows about its cluster.
+"""A client's knowledge of its cluster.
 
 A client of asyncio or of threads has a second core in the trio thread, which renews its locks.
 Both cores share these objects. That needs no lock, because each value is replaced as a whole.

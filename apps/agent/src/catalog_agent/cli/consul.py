@@ -105,9 +105,9 @@ class Consul:
         self.present: dict[str, set[str]] = {}
         """For each kind that has been listed, the IDs or names of all that Consul has."""
         self.omitted: list[Omission] = []
-        """What cannot be copied, as the documentation says."""
+        """The items that cannot be copied, as the documentation says."""
         self.failures: list[Omission] = []
-        """What should have been copied, and was not."""
+        """The items that should have been copied, and were not."""
 
     def omit(self, kind: str, name: str, why: str) -> None:
         """Add to `omitted`."""

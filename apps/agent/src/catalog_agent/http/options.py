@@ -54,7 +54,7 @@ class Options:
     token: str = field(default="", repr=False)
     """The secret of the client's token; empty: it presents none."""
     variant: str = field(default="", repr=False, eq=False)
-    """What a response depends on, besides its path and the result of its read."""
+    """The inputs of a response, besides its path and the result of its read."""
 
 
 def read_options(query: Mapping[str, Sequence[str]], headers: Mapping[str, str]) -> Options:

@@ -1,4 +1,4 @@
-"""What all handlers share when they read and write the registry.
+"""The common code with which all handlers read and write the registry.
 
 A read takes the options of its request (consistency, blocking, filter), and its reply gives the
 headers of the response. A write returns true or false where Consul does.
