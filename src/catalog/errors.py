@@ -9,7 +9,7 @@
     ├── Indeterminate   a write was sent, and its outcome is unknown
     ├── AppliedWithoutResult    a command was applied, but its result cannot be sent
     ├── Refused         a command or a query has refused to run, and has changed nothing
-    ├── ProtocolError   data is invalid, or cannot be encoded; nothing was written
+    ├── ProtocolError   data is invalid, or the other end lacks the method; nothing was written
     ├── NotRegistered   a report for a service or check that is not registered with this agent
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled

@@ -40,7 +40,7 @@ async def send_coordinates(
         if sent is None or _has_moved(sent, here):
             try:
                 await servers().do(Coordinates.update, (here,))
-            except (CatalogError, TypeError) as error:  # the servers' class may lack the part
+            except CatalogError as error:
                 text = "the coordinate of this node was not updated: %(error)s"
                 log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
             else:

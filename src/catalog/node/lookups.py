@@ -313,7 +313,7 @@ class Lookups:
             await trio.sleep(RETRY_SECONDS)
 
     async def _wait_available(self, read: Read, mode: Consistency) -> None:
-        with suppress(CatalogError, TypeError, ValueError):  # a refusal is an answer, too
+        with suppress(CatalogError, ValueError):  # a refusal is an answer, too
             await self._wait_raft(read, ReadOptions(mode))
         self._unavailable.discard(mode)
 

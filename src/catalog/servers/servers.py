@@ -9,6 +9,7 @@ method, adds the options of Consul's reads, and says what is wrong if no server 
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
 from copy import copy as copy_of
@@ -29,9 +30,11 @@ from catalog.errors import (
     NO_TOKEN,
     AccessDisabled,
     CallRefused,
+    CatalogError,
     NoServers,
     Overloaded,
     PermissionDenied,
+    ProtocolError,
     Refused,
     TokenNotFound,
     Unavailable,
@@ -63,6 +66,12 @@ RETRY_SECONDS: Final = 0.25
 """The pause of a watch after an error that waiting may cure."""
 PARTS_MAX: Final = 1024
 """The handles that a route keeps, each for one method and one token."""
+
+NOT_IN_THEIR_CLASS: Final = re.compile(
+    r" has no (method|command) | is new in this release| runs a release (without|that cannot) "
+)
+"""Finds the errors by which `quorum` says that the servers' class lacks something. They are plain
+`TypeError`s and `ValueError`s, like those of a bug, so only their texts tell them apart."""
 
 
 @frozen
@@ -211,6 +220,9 @@ class Servers:
                 if primary := _primary_in(error, self):
                     return await primary._call(how, method, args, kwargs)  # noqa: SLF001 - its own class
                 raise await _explained(error, route, writes=how == "do") from error
+            except (TypeError, ValueError) as error:
+                _raise_if_lacking(error)
+                raise
         raise AssertionError("the attempts do not end")
 
     def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
@@ -227,7 +239,7 @@ class Servers:
         choose = _parts_of(self.registry_type).get(method)
         name = getattr(method, "__qualname__", "")
         if choose is None and self.token is not None and not _has_method(self.registry_type, name):
-            raise TypeError(
+            raise ProtocolError(
                 f"{self.registry_type.__name__} has no public method {name}, nor a part with it: "
                 f"give `connect` or `open_catalog` the class that has it"
             )
@@ -264,6 +276,9 @@ class Results(AsyncIterator[T], Generic[T]):
                 if (primary := _primary_in(error, self._servers)) is None:
                     raise _denial(error) from error
                 self._servers, self._watch = primary, None
+            except TypeError as error:
+                _raise_if_lacking(error)
+                raise
             else:
                 if self._last != [result]:  # a new watch begins with the result that is known
                     self._last = [result]
@@ -342,6 +357,12 @@ async def _explained(error: Exception, route: Route, *, writes: bool) -> Excepti
     if isinstance(error, Unavailable):
         return copy_of(error) if isinstance(error, Overloaded) else await route.explain(error)
     return _denial(error)
+
+
+def _raise_if_lacking(error: Exception) -> None:
+    """Raise `ProtocolError` if the servers lack a method, so that callers need not catch bugs."""
+    if not isinstance(error, CatalogError) and NOT_IN_THEIR_CLASS.search(str(error)):
+        raise ProtocolError(str(error)) from error
 
 
 def _denial(error: Exception) -> Exception:

@@ -6,7 +6,7 @@ import pytest
 import trio
 from attrs import Factory, define
 
-from catalog import BaseRegistry, Registry, Service
+from catalog import BaseRegistry, ProtocolError, Registry, Service
 from catalog.registry.coordinates import Coordinates
 from catalog.registry.keys.part import Keys
 from catalog.registry.services.part import Services
@@ -70,3 +70,43 @@ async def test_a_standard_agent_runs_beside_servers_that_lack_its_parts(autojump
 
         assert "s1" == await agent.wait_leader()
         assert "do not reach the catalog: BaseRegistry has no method" in caplog.text
+
+
+async def test_a_call_of_a_part_that_the_servers_lack_is_a_protocol_error(autojump_clock):
+    """So it is for each kind of call, also through an agent's port. A mistake is a `TypeError`."""
+    async with open_cluster(BaseRegistry, servers=1, clients=0) as cluster:
+        agent = await cluster.start("c1", Registry)
+        with pytest.raises(ProtocolError, match="has no command"):
+            await agent.put("key", b"")
+        with pytest.raises(ProtocolError, match="has no method"):
+            await agent.get("key")
+        with pytest.raises(ProtocolError, match="has no method"):
+            await anext(agent.watch(Keys.get, "key"))
+        with pytest.raises(TypeError):
+            await agent.do(Keys.put)  # type: ignore[call-arg]
+        async with cluster.connect("c1") as client:
+            with pytest.raises(ProtocolError, match="has no method"):
+                await client.nodes()
+
+
+async def test_a_standard_server_runs_beside_servers_without_coordinates(autojump_clock):
+    """Its own replica refuses its coordinate as new in this release, which must not end it."""
+    async with open_cluster(OnlyServices, servers=1, clients=0) as cluster:
+        await cluster.start("s2", WithCoordinates)
+        await trio.sleep(60)
+
+        assert 2 == len(cluster.servers)
+
+
+async def test_a_bug_in_the_agents_own_work_is_not_taken_for_a_missing_part(
+    autojump_clock, monkeypatch
+):
+    """It ends the agent, like any other bug."""
+
+    def broken(*_):
+        raise TypeError("a bug")
+
+    monkeypatch.setattr("catalog.node.local.anti_entropy.difference", broken)
+    with pytest.raises(TypeError, match="a bug"):
+        async with open_cluster(OnlyServices, servers=1, clients=0):
+            await trio.sleep(30)

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from catalog import NoPath, PermissionDenied, ReadOptions
+from catalog import NoPath, PermissionDenied, ReadOptions, ProtocolError
 from catalog.registry.keys.part import Keys
 from catalog.testing import open_cluster
 from catalog.unchecked import evolve_unchecked
@@ -36,9 +36,9 @@ async def test_a_server_runs_the_validators_of_the_arguments(autojump_clock, clu
 
 async def test_a_method_of_another_class_is_refused_with_the_remedy(autojump_clock, cluster):
     """Nothing is sent."""
-    with pytest.raises(TypeError, match=r"Jobs has no public method Keys\.get"):
+    with pytest.raises(ProtocolError, match=r"Jobs has no public method Keys\.get"):
         await cluster.nodes["c1"].get("key")
-    with pytest.raises(TypeError, match="give `connect`"):
+    with pytest.raises(ProtocolError, match="give `connect`"):
         await cluster.nodes["s1"].do(Keys.delete, "key")
 
 

@@ -97,7 +97,7 @@ class AntiEntropy:
         is_starting = now < self._started + RETURN_SECONDS
         try:
             await self._writes.commit()
-        except (CatalogError, TypeError) as error:  # the servers' class may lack the part
+        except CatalogError as error:
             if is_starting or self._outage.failed(type(error).__name__, now):
                 text = "changes on this node do not reach the catalog: %(error)s"
                 log_event(INFO if is_starting else WARNING, "sync_failed", text, error=str(error))

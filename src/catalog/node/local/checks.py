@@ -110,7 +110,7 @@ class CheckRunner:
                 reply = await self._registrar.look(
                     check.node, check_id, ReadOptions(after=after, wait=ALIAS_SECONDS)
                 )
-            except (CatalogError, TypeError):  # the servers' class may lack the part
+            except CatalogError:
                 await trio.sleep(RETRY_SECONDS * self._random.uniform(0.5, 1.0))
                 continue
             after = reply.index

@@ -350,7 +350,7 @@ class Registrar:
         try:
             if not self._config.serverless:
                 await self.anti_entropy.write(NODE)
-        except (CatalogError, TypeError) as error:  # the servers' class may lack the part
+        except CatalogError as error:
             text = "%(node)s leaves with services registered: %(error)s"
             log_event(WARNING, "services_left", text, node=self._config.name, error=str(error))
 

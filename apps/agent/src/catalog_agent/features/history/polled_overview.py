@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from catalog import Catalog, Consistency, Instance, Status
+from catalog import Catalog, Consistency, Instance, ProtocolError, Status
 from catalog.cluster.operator import Operator
 from catalog.members import MemberHealth
 from catalog.registry.services.checks import worst
@@ -62,7 +62,7 @@ async def poll_overview(
 
 async def _services(catalog: Catalog) -> tuple[ServiceSummary, ...]:
     by_name: dict[str, list[Instance]] = {}
-    with suppress(TypeError):  # the servers of a custom registry may have no services
+    with suppress(ProtocolError):  # the servers of a custom registry may have no services
         for node in await catalog.nodes(consistency=Consistency.STALE):
             for instance in node.instances:
                 by_name.setdefault(instance.service.name, []).append(instance)

@@ -71,7 +71,7 @@ class ProblemReports:
         report = self._gossip.name, round(self._started * 1000), problems[:AGENT_PROBLEMS_MAX]
         try:
             return await self._servers().do(History.report_agent, *report)
-        except (CatalogError, TypeError, ValueError) as error:  # the servers may lack the history
+        except (CatalogError, ValueError) as error:  # the servers may lack the history
             log.debug("the problems of this agent were not reported: %s", error)
             return False
 
