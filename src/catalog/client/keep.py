@@ -25,7 +25,7 @@ import trio
 from attrs import evolve
 
 from catalog.client.renewal import PAUSE_SECONDS, RELEASE_SECONDS, Renewal
-from catalog.errors import CatalogError, Indeterminate, Refused, RowLost, Unavailable
+from catalog.errors import CatalogError, Indeterminate, PermissionDenied, Refused, RowLost, Unavailable
 from catalog.log import log_event
 from catalog.registry.kept import NOT_HELD, Holder, Holders, RowHeld
 from catalog.servers.servers import Servers
@@ -56,7 +56,8 @@ class KeptRow(Generic[Row]):
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)
         self._ttl, self._lease, self._reason = inf, Leased(-inf), ""
-        self._renewal = Renewal(self._name, self._renew, self._extend, RENEW_SHARE)
+        renew = partial(self._change_hold, Holders.renew)
+        self._renewal = Renewal(self._name, renew, self._extend, RENEW_SHARE)
         self._renewing = trio.CancelScope()
         self._block_ended = trio.Event()
 
@@ -131,8 +132,14 @@ class KeptRow(Generic[Row]):
         self._lease.end()
         self._renewing.cancel()
 
-    async def _renew(self) -> bool:
-        return await self._servers().do(Holders.renew, self._holder.id)
+    async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
+        """Renew or release the hold. With access control that is denied once it has ended."""
+        try:
+            return await self._servers().do(command, self._holder.id)
+        except PermissionDenied:
+            if await self._servers().read(Holders.find, self._holder.id) is not None:
+                raise
+            return False
 
     async def _write(self, row: Row, *, begins: bool) -> None:
         self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=begins)
@@ -218,7 +225,7 @@ class KeptRow(Generic[Row]):
         """Go on through an outage, after which the next block would wait for this one's hold."""
         while True:
             try:
-                await self._servers().do(Holders.release, self._holder.id)
+                await self._change_hold(Holders.release)
             except (Unavailable, Indeterminate):
                 await trio.sleep(PAUSE_SECONDS[1])
                 continue

@@ -66,8 +66,6 @@ class Autopilot:
     _changing: trio.Lock = Factory(trio.Lock)
     _leader_lost: float | None = None
     """When this server last lost its leader; `None`: it has not had one."""
-    _lacking: dict[str, str] = Factory(dict)
-    """The servers that were reported to lack commands, with that report."""
 
     def __attrs_post_init__(self) -> None:
         self._server.amend_statistics = self._amend
@@ -77,6 +75,7 @@ class Autopilot:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_leaders)
             nursery.start_soon(self._report_obstacles)
+            nursery.start_soon(self._ask_why_excluded)
             await repeat_while_leading(
                 self._server, self._converge, wait_change=self._agents.wait_change
             )
@@ -100,6 +99,21 @@ class Autopilot:
                 text = "%(server)s reports that %(reason)s"
                 log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=obstacle)
             reported = obstacle
+
+    async def _ask_why_excluded(self) -> None:
+        """While this server has no leader, ask whether there is one that does not admit it.
+
+        The leader does not call instead, because then anybody could write to this server's log.
+        """
+        while True:
+            await trio.sleep(OBSTACLES_SECONDS)
+            me, reason = self._server.id, ""
+            for name in list(self._agents.servers):
+                if self._server.leader is None and not reason and name != me:
+                    reason = await self._ask(name, AgentStatus.why_excluded, me) or ""
+            if reason and reason != self._own.last_exclusion:
+                log_event(ERROR, "excluded", "the leader reports that %(reason)s", reason=reason)
+            self._own.last_exclusion = reason
 
     # For `catalog.cluster.operator`.
 
@@ -326,7 +340,7 @@ class Autopilot:
         """Return the servers without a vote that have each command of the voters.
 
         Any other would make the cluster refuse the commands that it lacks, even as a learner. It
-        never gets the log that would stop it, so it is told why.
+        never gets the log that would stop it, so it asks for the reason.
         """
         statistics = self._server.statistics()
         voters, required, fit = statistics.members.voters, set(self._own.command_names), set()
@@ -334,17 +348,17 @@ class Autopilot:
         for name in statistics.other_releases if new else ():
             if name in voters and (theirs := await self._ask(name, AgentStatus.commands)):
                 required.intersection_update(theirs)
-        reported, self._lacking = self._lacking, {}
+        lacking = {}
         for name in filter(self._is_alive, new):
             if (theirs := await self._ask(name, AgentStatus.commands)) is None:
                 continue
             if required.issubset(theirs):
                 fit.add(name)
                 continue
-            text = self._lacking[name] = _describe_lack(name, required.difference(theirs))
-            if text != reported.get(name):
+            text = lacking[name] = _describe_lack(name, required.difference(theirs))
+            if text != self._own.lacking.get(name):
                 log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=text)
-            await self._ask(name, AgentStatus.exclude, text)
+        self._own.lacking = lacking
         return fit
 
     def _states(self, problems: Mapping[str, str], fit: set[str]) -> dict[str, ServerState]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
-from logging import ERROR
 from uuid import uuid4
 
 import trio
@@ -16,7 +15,6 @@ from catalog.callers import READ, Caller, Need, needs
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
-from catalog.log import log_event
 from catalog.members import AgentDetails, AgentInfo, Role
 from catalog.port.offers import offered
 from quorumkit.addresses import format_address
@@ -37,8 +35,11 @@ class AgentStatus:
     """See `AgentInfo`, also for `instance`."""
     count_services: Callable[[], int] = int
     instance: str = Factory(lambda: uuid4().hex)
+    lacking: dict[str, str] = Factory(dict)
+    """By name, the servers that the autopilot here does not admit, each with the reason."""
+    last_exclusion: str = ""
+    """The leader's last answer to the question why it does not admit this server."""
     _started: float = Factory(trio.current_time)
-    _exclusion: str = ""
 
     @property
     def server(self) -> quorum.Server | None:
@@ -53,7 +54,7 @@ class AgentStatus:
     @property
     def exclusion(self) -> str:
         """The reason why the leader does not admit this server; empty if there is none."""
-        return "" if self.server is None or self.server.leader else self._exclusion
+        return "" if self.server is None or self.server.leader else self.last_exclusion
 
     def activity(self) -> str:
         """Return "running", or what the agent waits for."""
@@ -142,11 +143,9 @@ class AgentStatus:
         return self.command_names
 
     @offered(to_anyone=True, servers_only=True)
-    async def exclude(self, _caller: Caller, reason: str) -> None:
-        """Learn from the autopilot why it does not admit this server."""
-        if reason != self._exclusion:
-            log_event(ERROR, "excluded", "the leader reports that %(reason)s", reason=reason)
-        self._exclusion = reason
+    async def why_excluded(self, _caller: Caller, name: str) -> str:
+        """Return why this server, if it leads, does not admit another one; or else ""."""
+        return self.lacking.get(name, "") if self.server and self.server.is_leader else ""
 
 
 @cache  # it reads files, and clients ask regularly

@@ -24,7 +24,7 @@ import attrs
 from attrs import Factory, define, frozen
 
 import quorum
-from catalog.callers import needs
+from catalog.callers import MANAGE, Need, needs
 from catalog.errors import Refusal, Refused
 from catalog.registry.calls import announce, registry
 from catalog.registry.timers import Timers, end_due
@@ -175,7 +175,11 @@ class Holders:
         tables = _kept_tables(registry())
         return any(table.holds.where("fingerprint", fingerprint) for table in tables)
 
-    @needs()
+    def _needs_to_change(self, holder: str) -> list[Need]:
+        """The secret of a hold is enough. Without one, anybody could fill the log."""
+        return [] if _tables_of(holder) else [MANAGE]
+
+    @needs(_needs_to_change)
     @quorum.command
     def renew(self, holder: str) -> bool:
         """Give a hold its whole time again; return false if it has ended."""
@@ -184,7 +188,7 @@ class Holders:
             table.timers.start_lease(holder, table.holds[holder].ttl)
         return bool(tables)
 
-    @needs()
+    @needs(_needs_to_change)
     @quorum.command
     def release(self, holder: str) -> None:
         """End a hold, and remove its row unless another block shares that."""

@@ -2,14 +2,18 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
+from functools import partial
+from uuid import uuid4
 
 import pytest
 import trio
-from attrs import define
+from attrs import define, evolve
 
 import catalog
 import quorum
-from catalog import Holder, KeptTable, Refused, RowLost
+from catalog import AccessConfig, Holder, KeptTable, PermissionDenied, Refused, RowLost
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import Policy, Token
 from catalog.registry.kept import Holders, RowHeld
 from catalog.testing import open_cluster
 from examples.gpus import Gpus, Worker, stay_listed
@@ -344,3 +348,26 @@ async def test_a_refused_rival_cannot_release_the_hold(autojump_clock, cluster):
         await other.do(Holders.release, refusal.value.rival)
 
         assert await listed(cluster) == (LLAMA,)
+
+
+async def test_only_the_secret_of_a_hold_gets_a_renewal_into_the_log(autojump_clock):
+    """A block with few rights still renews its row, and learns when a command has removed it."""
+    acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root")
+    policy = Policy(str(uuid4()), "gpus", 'feature "gpus" { policy = "write" }')
+    async with open_cluster(Admin, servers=1, configure=partial(evolve, acl=acl)) as cluster:
+        anonymous, raft = cluster.nodes["c1"], cluster.nodes["s1"].raft
+        root = anonymous.with_token("root")
+        await root.do(Tokens.set_policy, policy)
+        await root.do(Tokens.set_token, Token(str(uuid4()), "worker", policies=[policy.id]))
+        await trio.sleep(1)
+        before = raft.applied_index
+        for command in (Holders.renew, Holders.release):
+            with pytest.raises(PermissionDenied):
+                await anonymous.do(command, "a guess")
+        assert before == raft.applied_index
+
+        with pytest.raises(RowLost, match="a command has removed it"):
+            async with anonymous.with_token("worker").keep(Gpus.offer, LLAMA, exclusive=True):
+                await trio.sleep(3 * TTL)
+                await root.do(Admin.remove, "w1")
+                await trio.sleep_forever()

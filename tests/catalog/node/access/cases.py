@@ -190,7 +190,7 @@ CALLS: dict[str, list[Case]] = {
         case(Holders.find, ID), case(TableListing.tables), case(TableListing.rows, "workers"),
         case(Transactions.denials, (ReadKey("ka"),)),
         case(Transactions.read, (ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"))),
-        case(Holders.exists, ID), case(Holders.renew, ID), case(Holders.release, ID)],
+        case(Holders.exists, ID)],
     "key:read:ka": [case(Keys.get, "ka")],
     "key:write:ka": [case(Keys.is_delayed, "ka")],
     "key:read:ka*": [case(Keys.tree, "ka")],
@@ -231,6 +231,7 @@ CALLS: dict[str, list[Case]] = {
         case(Tokens.set_token, Token(ID, "x")), case(Tokens.delete_token, ID),
         case(Tokens.set_policy, Policy(ID, "new")), case(Tokens.delete_policy, ID),
         case(Tokens.set_role, AccessRole(ID, "new")), case(Tokens.delete_role, ID),
+        case(Holders.renew, ID), case(Holders.release, ID),  # there is no such hold
         case(BaseRegistry.check_operator), case(Services.read_node, "node-x"),
         case(Services.read_instance, "node-x", "one"), case(Services.read_check, "node-x", "own")],
 }  # fmt: skip
@@ -239,7 +240,7 @@ FOR_SERVERS = [
     case(AccessServer.export),
     case(Operator.admit, "s9", "registry", checks_tokens=True),
     case(AgentStatus.commands),
-    case(AgentStatus.exclude, "a reason"),
+    case(AgentStatus.why_excluded, "s9"),
 ]
 """Calls that need no token, but the certificate of a server."""
 

@@ -19,7 +19,6 @@ import attrs
 import quorum
 from catalog import connect
 from catalog.config.tls import Trust
-from catalog.registry.kept import Holders
 from catalog.registry.services.part import Services
 from catalog.registry.standard import Registry
 from catalog.registry.transactions import Transactions
@@ -29,7 +28,7 @@ from tests.catalog.node.access.cases import Case
 from tests.catalog.node.access.test_model import Model, World, leaks, outcome_of, start
 
 SCALARS = {str: "ka", bytes: b"", int: 1, float: 1.0, bool: False}
-LOGGED = (Holders.renew, Holders.release, Services.register_node, Transactions.apply)
+LOGGED = (Services.register_node, Transactions.apply)
 """Commands that anybody can get into the log, where they change nothing."""
 
 
