@@ -15,6 +15,7 @@ import pytest
 import trio
 from attrs import evolve
 
+import quorum
 from catalog.client.locks import LiveSession
 from catalog.client.subscriptions import BaseSubscription
 from catalog.cluster import leader_task
@@ -31,7 +32,7 @@ from catalog.registry.timers import Timers
 from catalog.registry.transactions import Transactions, _attempt
 from catalog.servers.copies import Copy
 from catalog.servers.options import Consistency
-from catalog.servers.servers import Results, Servers
+from catalog.servers.servers import Results, Servers, nothing
 from quorum.objects import replicated_object
 from quorum.objects.running import RUNNING
 from tests.sabotage import api, datacenters
@@ -271,6 +272,21 @@ def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
     """A copy stays with its server while that is behind, and takes its silence for no news."""
     patch.setattr("quorumkit.waiting_room.WaitingRoom.send_away", lambda *_: None)
     patch.setattr(Results, "connected", property(lambda _: True))
+
+
+@broken(
+    named(
+        "servers/test_watches.py::test_a_watch_does_not_go_back_to_the_state_of_a_replica_that_is_behind"
+    )
+)
+def watch_returns_to_a_lagging_replica(patch: pytest.MonkeyPatch) -> None:
+    """A watch moves back to its server's replica before that has the results that it has shown."""
+    read = quorum.Replica.read
+
+    async def sabotaged(replica: Any, query: Any, /, *args: Any, **kwargs: Any) -> Any:
+        return None if query is nothing else await read(replica, query, *args, **kwargs)
+
+    patch.setattr(quorum.Replica, "read", sabotaged)
 
 
 @broken(RegistryRuns("Copy|Order|Age|Convergence"))

@@ -243,6 +243,32 @@ async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, 
         await here.at("dc3").put("k", b"v")
 
 
+async def test_a_user_reaches_another_data_centre_through_tunnels(agents, issue, eventually):
+    """Each of the three hops has TLS of its own, so the user's certificate is only for dc1."""
+    alone = {"server": True, "bootstrap_expect": 1, **WAN}
+    gateway = await agents.start("s1", **alone, **issue("s1", ROLE))
+    far = {"datacenter": "dc2", "retry_join_wan": [gateway.address_wan]}
+    there = await agents.start("s2", **alone, **far, **issue("s2", "server.dc2.catalog"))
+    client = await agents.start("c1", join=[gateway.address], **issue("c1", CLIENT))
+
+    async def are_met() -> bool:
+        return len(await client.call(Wan.datacenters)) == 2
+
+    await eventually(are_met)
+    await there.wait_leader()
+    large, trust = bytes(range(256)) * 1024, trust_of(issue(USER))
+    async with connect(client.address, trust=trust) as user, user.at("dc2").subscribe_keys() as keys:
+        assert () == await anext(keys)
+        await user.at("dc2").put("k", large)
+        assert large == (await anext(keys)).entry.value
+        assert client.node.wan._tunnels
+        assert gateway.node.wan._tunnels
+    assert (large, None) == ((await there.get("k")).value, await gateway.get("k"))
+    with pytest.raises(NoServers, match="it lacks the name"):
+        async with connect(there.address, trust=trust):
+            pass
+
+
 @pytest.mark.parametrize("names", [("c1",), ("c1", ROLE), ("s9", "server.dc2.catalog")])
 async def test_a_wan_server_needs_its_own_certificate(agents, issue, nursery, names):
     """A client cannot act as a server, nor one server as another."""
