@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from datetime import datetime
 from typing import Any, TypeAlias
 
 import trio
-from attrs import asdict, field, frozen
 
 import quorum
 from catalog.api import Catalog
 from catalog.errors import NoLeader
 from catalog.node.running import RunningNode
-from catalog.registry.services.checks import Status
 from catalog.servers.servers import Servers
 from catalog.statistics import NodeStatistics
 from quorumkit.addresses import format_address
@@ -22,16 +19,6 @@ from quorumkit.addresses import format_address
 LeaderWork: TypeAlias = Callable[[Any], Any]
 """See `on_leader` of `open_catalog`. With `catalog.aio` or `catalog.blocking` it gets their
 `Agent`, and runs in the user's loop, or in a thread."""
-
-
-@frozen
-class AgentStatistics(NodeStatistics):
-    """Numbers about a running agent."""
-
-    services: int
-    """Services that are registered with this agent."""
-    checks: Mapping[Status, int] = field(hash=False)
-    """The number of checks of this agent with each status."""
 
 
 class Agent(Catalog):
@@ -43,7 +30,6 @@ class Agent(Catalog):
         """Its components, for applications that add to them."""
         self.name, self.left = node.name, node.left
         """`left` is set once the agent has left its cluster; the program should then close it."""
-        self._trio_token = trio.lowlevel.current_trio_token()
 
     @property
     def address(self) -> str:
@@ -103,20 +89,9 @@ class Agent(Catalog):
         """
         return self.node.renew_certificates()
 
-    def statistics(self) -> AgentStatistics:
+    def statistics(self) -> NodeStatistics:
         """Return numbers for monitoring. Any thread may call this."""
-        if not trio.lowlevel.in_trio_run():
-            return trio.from_thread.run_sync(self.statistics, trio_token=self._trio_token)
-        numbers = self.node.statistics()
-        gauges = [one for one in numbers.gauges if one.value]
-        checks = {
-            Status(it.labels["status"]): int(it.value) for it in gauges if it.name == "checks"
-        }
-        return AgentStatistics(
-            **asdict(numbers, recurse=False),
-            services=sum(int(one.value) for one in gauges if one.name == "services"),
-            checks=Counter(checks),
-        )
+        return self.node.statistics()
 
 
 class _LeadingAgent(Agent):

@@ -121,12 +121,14 @@ def needs_of(method: Callable[..., Any], owner: object, arguments: Mapping[str, 
 class Caller:
     """The holder of a token, during one call. This base class may do everything."""
 
-    token = ""
-    """The secret that the caller has shown. Only an agent knows it; a server sees just its hash."""
-    agent = ""
-    """The name of the agent that is called."""
     accessor = ""
     """The accessor ID of the caller's token."""
+
+    def __init__(self, token: str = "", agent: str = "") -> None:
+        self.token = token
+        """The secret that the caller has shown. Only an agent knows it; a server sees its hash."""
+        self.agent = agent
+        """The name of the agent that is called."""
 
     @property
     def filtered(self) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
-from logging import WARNING
 
 from attrs import evolve
 
@@ -15,9 +14,8 @@ from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
 from catalog.config.node_id import with_node_id
-from catalog.config.open_ports import agent_warnings, check_protection
+from catalog.config.open_ports import check_protection
 from catalog.config.tls import Trust
-from catalog.log import log_event
 from catalog.node.compose import compose
 from catalog.node.control import Reloader
 from catalog.node.running import NodeOptions
@@ -64,11 +62,8 @@ async def open_catalog(
     require_trio("catalog")
     check_protection(config)
     config, trust = with_node_id(config), config.trust()
-    for warning in agent_warnings(config):
-        log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
     options = NodeOptions(
         on_leader=[for_node(work) for work in on_leader],
-        reload=reload,
         trust=trust if isinstance(trust, Trust) else None,
         wall_clock=time.time,
     )
@@ -81,7 +76,9 @@ async def open_catalog(
             wan = await stack.enter_async_context(open_network(config, trust, config.bind_wan))
             config = evolve(config, advertise_wan=format_address(wan.address))
         node = await stack.enter_async_context(
-            compose(config, registry, network, home, options, wan=wan, discover=discover)
+            compose(
+                config, registry, network, home, options, wan=wan, discover=discover, reload=reload
+            )
         )
         yield Agent(node)
         await node.hand_over()

@@ -24,8 +24,15 @@ from uuid import uuid4
 import trio
 from attrs import evolve
 
-from catalog.client.renewal import PAUSE_SECONDS, RELEASE_SECONDS, Renewal
-from catalog.errors import CatalogError, Indeterminate, PermissionDenied, Refused, RowLost, Unavailable
+from catalog.client.renewal import PAUSE_SECONDS, RELEASE_SECONDS, Renewal, release_soon
+from catalog.errors import (
+    CatalogError,
+    Indeterminate,
+    PermissionDenied,
+    Refused,
+    RowLost,
+    Unavailable,
+)
 from catalog.log import log_event
 from catalog.registry.kept import NOT_HELD, Holder, Holders, RowHeld
 from catalog.servers.servers import Servers
@@ -115,7 +122,7 @@ class KeptRow(Generic[Row]):
             # An exclusive block in another thread may still run, and nobody else must get the row
             # before its time is over.
             if not (isinstance(self, Leased) and self.is_used_elsewhere):
-                await self._end(nursery, patience=0 if is_lost else RELEASE_SECONDS)
+                await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
 
     @property
     def _name(self) -> str:
@@ -212,14 +219,6 @@ class KeptRow(Generic[Row]):
             async for exists in self._servers().watch(Holders.exists, rival):
                 if not exists:
                     return
-
-    async def _end(self, nursery: trio.Nursery, *, patience: float) -> None:
-        """Release the hold. If that takes long, the block does not wait for it."""
-        with trio.move_on_after(patience, shield=True):
-            await self._release()
-            return
-        with suppress(RuntimeError):  # the client is closing, so the row expires
-            nursery.start_soon(self._release)
 
     async def _release(self) -> None:
         """Go on through an outage, after which the next block would wait for this one's hold."""

@@ -31,7 +31,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from catalog.client.base import BaseCatalog
-from catalog.client.renewal import PAUSE_SECONDS, PAUSED, RELEASE_SECONDS, Renewal
+from catalog.client.renewal import PAUSE_SECONDS, PAUSED, RELEASE_SECONDS, Renewal, release_soon
 from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
 from catalog.log import log_event
 from catalog.registry.calls import Reply
@@ -278,7 +278,7 @@ class Held(Lease):
                     yield
         finally:
             if self.key:
-                await self._release()
+                await release_soon(self._release, self._catalog.nursery)
 
     async def _until_answered(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call through outages. Only the loss of the session ends that."""
@@ -350,14 +350,6 @@ class Held(Lease):
             self._index = max(self._index, reply.index)
 
     async def _release(self) -> None:
-        """Release the key; if that takes long, the block does not wait for it."""
-        with trio.move_on_after(RELEASE_SECONDS, shield=True):
-            await self._release_until_answered()
-            return
-        with suppress(RuntimeError):  # the client is closing, and ends the session
-            self._catalog.nursery.start_soon(self._release_until_answered)
-
-    async def _release_until_answered(self) -> None:
         """Release the key while its session lives, and only then let other tasks have it."""
         pause = pauses(*PAUSE_SECONDS, self._catalog.random)
         while not self.lost and not self.session._ended:  # noqa: SLF001 - a class of this module

@@ -23,6 +23,7 @@ from catalog.cluster.status import AgentStatus
 from catalog.errors import CatalogError, NoPath, NoServers, ProtocolError, ServersNeeded
 from catalog.log import log_event
 from catalog.node.control import AgentControl
+from catalog.node.route import HomeRoute
 from catalog.port.connections import Connections
 from catalog.port.identity import OtherCluster
 from catalog.port.network import REGISTRY
@@ -127,7 +128,7 @@ class RemoteAgent:
         return open_client(addresses, open_stream, kind, self._hold, self.random)
 
     async def _diagnose(self, datacenter: str) -> None:
-        call = call_of(AgentControl.diagnose, (), {}, "", datacenter)
+        call = call_of(HomeRoute.diagnose, (), {}, "", datacenter)
         await self._connections.send_to_any(self._anyone, call, 0.0)
 
     async def _reach(

@@ -8,6 +8,7 @@ session lease; Burrows 2006, section 2.8).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from logging import INFO
 from typing import Final
 
@@ -59,3 +60,14 @@ class Renewal:
             else:
                 due, self.problem = sent + self._share * ttl, PAUSED
                 self._extend(sent)
+
+
+async def release_soon(
+    release: Callable[[], Awaitable[None]], nursery: trio.Nursery, patience: float = RELEASE_SECONDS
+) -> None:
+    """Release a lock or a row at the end of its block; if that takes long, in the background."""
+    with trio.move_on_after(patience, shield=True):
+        await release()
+        return
+    with suppress(RuntimeError):  # the client is closing, so the lease ends anyway
+        nursery.start_soon(release)

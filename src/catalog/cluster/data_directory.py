@@ -7,7 +7,7 @@
     ├── members.json     see `catalog.cluster.remembered`
     ├── members-wan      see `catalog.wan.pool`
     ├── node-id          see `catalog.config.node_id`
-    ├── permissions      see `catalog.node.access.known_tokens`
+    ├── permissions.json see `catalog.node.access.known_tokens`
     ├── registrations    see `catalog.node.local.persistence`
     └── raft/            see `quorum.storage`
 

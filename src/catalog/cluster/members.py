@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from logging import WARNING
-from types import MappingProxyType
 
 import trio
 
@@ -27,6 +26,12 @@ class KnownAgents:
 
     def __init__(self, gossip: rumor.Agent, identity: ClusterIdentity) -> None:
         self.identity = identity
+        self.known: Mapping[str, KnownAgent] = {}
+        """All agents, including those that failed or left."""
+        self.present: Mapping[str, KnownAgent] = {}
+        """All servers, and the client agents that have not left. Thousands may leave in a day."""
+        self.servers: Mapping[str, Address] = {}
+        """The live servers of this agent's Raft cluster, with their addresses."""
         self.conflicting: tuple[str, ...] = ()
         """The live servers with the data of another cluster, such as that before a recovery."""
         self.missed_others = False
@@ -34,9 +39,6 @@ class KnownAgents:
         self._members: Mapping[str, rumor.Member] = {}
         """The members that were decoded last."""
         self._gossip = gossip
-        self._known: dict[str, KnownAgent] = {}
-        self._present: dict[str, KnownAgent] = {}
-        self._servers: dict[str, Address] = {}
         self._invalid: dict[str, int] = {}
         """Members with invalid metadata, with the incarnation that was logged."""
         self._wakeup = trio.Event()
@@ -44,33 +46,18 @@ class KnownAgents:
         self.read()
 
     @property
-    def known(self) -> Mapping[str, KnownAgent]:
-        """All agents, including those that failed or left."""
-        return MappingProxyType(self._known)
-
-    @property
-    def present(self) -> Mapping[str, KnownAgent]:
-        """All servers, and the client agents that have not left. Thousands may leave in a day."""
-        return MappingProxyType(self._present)
-
-    @property
-    def servers(self) -> Mapping[str, Address]:
-        """The live servers of this agent's Raft cluster, with their addresses."""
-        return MappingProxyType(self._servers)
-
-    @property
     def bootstrapped(self) -> list[Address]:
         """The addresses of the other living servers that take part in Raft."""
         return [
             one.address
-            for name, one in self._present.items()
-            if name in self._servers and one.metadata.agreed and name != self._gossip.name
+            for name, one in self.present.items()
+            if name in self.servers and one.metadata.agreed and name != self._gossip.name
         ]
 
     @property
     def me(self) -> KnownAgent:
         """This agent."""
-        return self._known[self._gossip.name]
+        return self.known[self._gossip.name]
 
     def is_foreign(self, agent: KnownAgent) -> bool:
         """Return true for a server with the data of another cluster."""
@@ -79,6 +66,11 @@ class KnownAgents:
     async def wait_change(self) -> None:
         """Wait until something changes from now on."""
         await self._wakeup.wait()
+
+    def wake(self) -> None:
+        """End all calls of `wait_change`."""
+        self._wakeup.set()
+        self._wakeup = trio.Event()
 
     async def run(self) -> None:
         """Follow gossip until cancelled."""
@@ -97,13 +89,13 @@ class KnownAgents:
             for name in before.keys() - self._members.keys():  # gossip has forgotten it
                 news[name] = None
                 self._invalid.pop(name, None)
-        news = {name: one for name, one in news.items() if one != self._known.get(name)}
+        news = {name: one for name, one in news.items() if one != self.known.get(name)}
         if news:
-            self._known = _updated(self._known, news)
+            self.known = _updated(self.known, news)
             present = {
                 name: one if one and _is_present(one) else None for name, one in news.items()
             }
-            self._present = _updated(self._present, present)
+            self.present = _updated(self.present, present)
             for cluster_id in sorted({one.metadata.cluster_id for one in news.values() if one}):
                 self.identity.learn(cluster_id)
             self._sort_out()
@@ -126,23 +118,22 @@ class KnownAgents:
         # pool, and hear of the recovery.
         if self.identity.id:
             self._gossip.set_cluster_id(split_id(self.identity.id)[0])
-        living = [one for one in self._present.values() if one.server and one.alive]
+        living = [one for one in self.present.values() if one.server and one.alive]
         # Until gossip notices that a server has failed, another agent may have taken over its
         # address. If that agent forwards requests itself, they would go round in circles. So such
         # addresses are left out.
         forwarding = {
             one.address: one.name
-            for one in self._present.values()
+            for one in self.present.values()
             if one.alive and not one.metadata.agreed
         }
-        self._servers = {
+        self.servers = {
             one.name: one.address
             for one in living
             if not self.is_foreign(one) and forwarding.get(one.address, one.name) == one.name
         }
         self.conflicting = tuple(one.name for one in living if self.is_foreign(one))
-        self._wakeup.set()
-        self._wakeup = trio.Event()
+        self.wake()
 
 
 def _is_present(agent: KnownAgent) -> bool:
@@ -150,10 +141,10 @@ def _is_present(agent: KnownAgent) -> bool:
 
 
 def _updated(
-    agents: dict[str, KnownAgent], news: Mapping[str, KnownAgent | None]
+    agents: Mapping[str, KnownAgent], news: Mapping[str, KnownAgent | None]
 ) -> dict[str, KnownAgent]:
     """Return a sorted copy with some agents replaced, added or, for `None`, removed."""
-    updated = agents.copy()
+    updated = dict(agents)
     for name, agent in news.items():
         if agent is None:
             updated.pop(name, None)

@@ -18,7 +18,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import trio
-from attrs import define, evolve, frozen
+from attrs import evolve, frozen
 
 import quorum
 import rumor
@@ -73,23 +73,29 @@ class FormedServer(Generic[S]):
     autopilot: Autopilot
 
 
-@define(eq=False)
 class Membership:
     """A member of the gossip pool of a data centre; opened by `open_membership`."""
 
-    config: AgentConfig
-    gossip: rumor.Agent
-    agents: KnownAgents
-    network: Network
-    status: AgentStatus
-    operator: Operator
-    _home: DataDirectory
-    _remembered: RememberedMembers
-    _calls: CallScreen
-    _nursery: trio.Nursery
-    _random: Random
-    cataloged_agents: Callable[[str], Awaitable[Iterable[str]]] | None = None
-    """Takes a token, and returns the agents that the servers remember; see `change_keys`."""
+    def __init__(
+        self,
+        config: AgentConfig,
+        gossip: rumor.Agent,
+        network: Network,
+        home: DataDirectory,
+        *,
+        remembered: RememberedMembers,
+        nursery: trio.Nursery,
+        random: Random,
+    ) -> None:
+        self.config, self.gossip, self.network = config, gossip, network
+        self.agents = KnownAgents(gossip, network.connections.identity)
+        self.status = AgentStatus(config, self.agents, home)
+        self.operator = Operator(config, self.agents, network.connections, self.status, random)
+        self.cataloged_agents: Callable[[str], Awaitable[Iterable[str]]] | None = None
+        """Takes a token, and returns the agents that the servers remember; see `change_keys`."""
+        self._home, self._remembered = home, remembered
+        self._nursery, self._random = nursery, random
+        self._calls = CallScreen(gossip, self.agents)
 
     @property
     def offered(self) -> tuple[object, ...]:
@@ -217,11 +223,6 @@ class Membership:
         self.status.state, self.operator.autopilot = text, None
         return text
 
-    async def hand_over(self) -> None:
-        """Transfer the leadership, if this server leads and another voter can take over."""
-        if self.operator.autopilot is not None:
-            await self.operator.autopilot.hand_over()
-
     async def leave(self, *, voter: bool) -> None:
         """Tell the others that this agent is gone; a `voter` stays until they have removed it."""
         await self.gossip.leave()
@@ -325,22 +326,8 @@ async def open_membership(
         ) as gossip,
         background_tasks() as nursery,
     ):
-        agents = KnownAgents(gossip, identity)
-        calls = CallScreen(gossip, agents)
-        status = AgentStatus(config, agents, home)
-        operator = Operator(config, agents, network.connections, status, random)
         yield Membership(
-            config,
-            gossip,
-            agents,
-            network,
-            status,
-            operator,
-            home,
-            remembered,
-            calls,
-            nursery,
-            random,
+            config, gossip, network, home, remembered=remembered, nursery=nursery, random=random
         )
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import islice
-from logging import WARNING
 from typing import Final
 
 import trio
@@ -20,7 +19,6 @@ from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
-from catalog.log import log_event
 from catalog.members import MemberHealth
 from quorumkit.addresses import format_address
 
@@ -77,12 +75,7 @@ class RememberedMembers:
                 continue
             self.addresses, self.cluster_id = current
             addresses = {name: format_address(one) for name, one in self.addresses.items()}
-            saved = Saved(self._config.pool, addresses, self.cluster_id)
-            try:
-                await trio.to_thread.run_sync(self._file.save, saved)
-            except OSError as error:
-                text = "%(file)s cannot be written: %(error)s"
-                log_event(WARNING, "not_saved", text, file=str(self._file), error=str(error))
+            await self._file.try_to_save(Saved(self._config.pool, addresses, self.cluster_id))
 
     async def _rejoin(self, gossip: rumor.Agent) -> None:
         if self.addresses and len(gossip.members) == 1:

@@ -17,7 +17,6 @@ from catalog.cluster.bootstrap_task import CALL_SECONDS
 from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
-from catalog.config.open_ports import check_protection
 from catalog.config.tls import AGENT_ROLES, AnyTrust, SecretTrust, Trust, role_name, server_role
 from catalog.errors import ProtocolError, StartError
 from catalog.port.connections import Connections
@@ -122,7 +121,6 @@ async def open_network(
     config: AgentConfig, trust: AnyTrust | None, wan: str | None = None
 ) -> AsyncIterator[SocketNetwork]:
     """Open the port for this data centre and for users, or the one at `wan` for other servers."""
-    check_protection(config)
     if config.server:  # importing blocks, so do it before gossip starts
         _ = quorum.open_replica, quorum.JournalStorage
     name = wan_name(config.name, config.datacenter) if wan else config.name

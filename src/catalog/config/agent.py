@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from math import inf
 from pathlib import Path
 from typing import Any, Self, TypeGuard, cast
@@ -55,12 +55,6 @@ def is_loopback(host: str) -> bool:
     return host in ("localhost", "::1") or host.startswith("127.")
 
 
-def check_duration(name: str, value: object) -> None:
-    """Raise `ConfigError` unless a setting is a number of seconds above 0."""
-    if not _is_number(value) or not 0 < value < 86400 * 366:
-        raise ConfigError(f"{name} must be a number of seconds above 0, not {value!r}")
-
-
 def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
     if value is not None:
         parse_address(value, what=attribute.name)
@@ -90,7 +84,8 @@ def _check_datacenter(_self: AgentConfig, _attribute: Attribute[Any], value: obj
 
 
 def _check_duration(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
-    check_duration(attribute.name, value)
+    if not _is_number(value) or not 0 < value < 86400 * 366:
+        raise ConfigError(f"{attribute.name} must be a number of seconds above 0, not {value!r}")
 
 
 def _check_retry_join(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
@@ -151,10 +146,6 @@ def _check_key(_self: AgentConfig, attribute: Attribute[Any], value: str | None)
         raise ConfigError(f"{attribute.name} must be 32 random bytes as base64 (or 16, or 24)")
 
 
-def _strings(value: Iterable[str]) -> tuple[str, ...]:
-    return address_list(value)
-
-
 @frozen
 class AgentConfig:
     """Settings of one agent; see `open_catalog`."""
@@ -176,7 +167,7 @@ class AgentConfig:
     """The directory for a server's log, and for every agent's registrations and gossip encryption
     keys. `None`: all of this is in memory, and lost when the agent stops."""
     join: tuple[str, ...] = field(
-        default=(), kw_only=True, converter=_strings, validator=_check_join
+        default=(), kw_only=True, converter=address_list, validator=_check_join
     )
     """Some agents of the cluster, as `host:port` or as names of SRV records. They are resolved at
     each attempt, and one that answers is enough; see docs/registries/discovery.md."""
@@ -229,7 +220,7 @@ class AgentConfig:
     advertise_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
     """`host:port` at which other data centres reach this server, if it is not `bind_wan`."""
     retry_join_wan: tuple[str, ...] = field(
-        default=(), kw_only=True, converter=_strings, validator=_check_join
+        default=(), kw_only=True, converter=address_list, validator=_check_join
     )
     """`bind_wan` of some servers of other data centres. The server tries to join them until it
     succeeds, and works meanwhile. One that answers is enough for all servers of both data

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from logging import WARNING
 
 from catalog.config import UNIX
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig, is_loopback
 from catalog.errors import ConfigError
+from catalog.log import log_event
 
 
 def check_protection(config: AgentConfig) -> None:
-    """Raise `ConfigError` if the agent would be open to strangers without `insecure`."""
+    """Raise `ConfigError` if the agent would be open to strangers; with `insecure`, only warn."""
     is_insecure = os.environ.get("QUORUM_INSECURE", "").lower() in ("1", "true", "yes", "on")
     if config.insecure or is_insecure or config.tls_cert is not None or config.read_secret():
+        for warning in agent_warnings(config):
+            log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
         return
     risk = (
         "any program that reaches it could read and change the data, so this agent has not "

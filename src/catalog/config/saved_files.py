@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from functools import cache
+from logging import WARNING
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 from uuid import UUID
 
+import trio
 from attrs import frozen
 from cattrs import Converter
 
 from catalog.errors import StartError
+from catalog.log import log_event
 from quorumkit.durable_files import write_durably
 from quorumkit.versions import check_format
 
@@ -59,6 +62,16 @@ class SavedFile(Generic[T]):
         text = json.dumps({"format": FORMAT} | plain, indent=2) if self._is_json else plain
         self.directory.mkdir(0o700, parents=True, exist_ok=True)
         write_durably(self.directory / self.name, f"{text}\n".encode(), mode=0o600)
+
+    async def try_to_save(self, value: T) -> bool:
+        """Save a cache, in a thread. After an error, log it and return false."""
+        try:
+            await trio.to_thread.run_sync(self.save, value)
+        except OSError as error:
+            text = "%(file)s cannot be written: %(error)s"
+            log_event(WARNING, "not_saved", text, file=str(self), error=str(error))
+            return False
+        return True
 
     @property
     def _is_json(self) -> bool:

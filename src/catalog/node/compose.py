@@ -15,6 +15,7 @@ from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.membership import open_membership
 from catalog.config.agent import AgentConfig
 from catalog.errors import ConfigError
+from catalog.node.control import AgentControl, Reloader
 from catalog.node.running import NodeOptions, RunningNode
 from catalog.port.network import Network
 from catalog.registry.base import BaseRegistry
@@ -33,6 +34,7 @@ async def compose(
     *,
     wan: Network | None = None,
     discover: rumor.Discovery | None = None,
+    reload: Reloader | None = None,
     random: Random | None = None,
 ) -> AsyncIterator[RunningNode]:
     """Run a node until the block ends. `open_catalog` describes the arguments and the errors.
@@ -58,6 +60,7 @@ async def compose(
         node = RunningNode(
             membership, registry, options, pool=pool, nursery=nursery, exits=exits, random=random
         )
+        node.offers.add(AgentControl(node, reload))
         await membership.join(discover)
         await node.start()
         yield node

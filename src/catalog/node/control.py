@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
 
 from catalog.callers import READ, WRITE, Caller, Need, needs
 from catalog.errors import ConfigError
 from catalog.port.offers import offered
-from catalog.statistics import Monitored
+
+if TYPE_CHECKING:  # a client names these methods, and should not load a whole agent for that
+    from catalog.node.running import RunningNode
 
 Reloader: TypeAlias = Callable[[], Awaitable[tuple[str, ...]]]
 """Reads the program's configuration again; returns what changed, one line for each."""
@@ -19,26 +21,10 @@ RESPONSE_SECONDS: Final = 0.5
 """The time between the answer to `leave` and the end of the agent, in which the caller gets it."""
 
 
-class Controlled(Monitored, Protocol):
-    """The part of a `RunningNode` that `AgentControl` uses."""
-
-    nursery: trio.Nursery
-    left: trio.Event
-
-    async def leave_cluster(self) -> None:
-        """Leave, and go on running."""
-
-    def server_addresses(self) -> tuple[str, ...]:
-        """See `AgentControl.servers`."""
-
-    async def diagnose(self) -> None:
-        """See `AgentControl.diagnose`."""
-
-
 class AgentControl:
     """Stops, reloads and measures an agent: `await catalog.call(AgentControl.leave)`."""
 
-    def __init__(self, node: Controlled, reload: Reloader | None) -> None:
+    def __init__(self, node: RunningNode, reload: Reloader | None) -> None:
         self._node, self._reload = node, reload
 
     @offered(repeatable=False)
@@ -84,8 +70,3 @@ class AgentControl:
     async def servers(self, _caller: Caller) -> tuple[str, ...]:
         """Return the addresses of the living servers, or raise `ServersNeeded`."""
         return self._node.server_addresses()
-
-    @offered(to_anyone=True, any_datacenter=True)
-    async def diagnose(self, _caller: Caller) -> None:
-        """Raise the reason why this agent reaches no leader, if it knows one."""
-        await self._node.diagnose()

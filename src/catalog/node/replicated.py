@@ -7,24 +7,21 @@ gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from logging import WARNING
 from random import Random
 from typing import Any, TypeVar
 
 import quorum
 import rumor
-from catalog.callers import UNRESTRICTED, Caller
 from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.membership import open_membership
 from catalog.cluster.metadata import OBJECT
 from catalog.cluster.sockets import open_network
 from catalog.config.agent import AgentConfig
-from catalog.config.open_ports import agent_warnings, check_protection
+from catalog.config.open_ports import check_protection
 from catalog.errors import AgentFailed, ConfigError
-from catalog.log import log_event
-from catalog.port.offers import AgentCall, Offers
+from catalog.port.offers import Offers
 from quorumkit.cluster_ids import succeeds
 from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
@@ -61,8 +58,6 @@ async def open_replica(
     require_trio("catalog")
     _check(config)
     check_protection(config)
-    for warning in agent_warnings(config):
-        log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
     async with (
         open_data_directory(config, OBJECT) as home,
         open_network(config, config.trust()) as network,
@@ -72,7 +67,7 @@ async def open_replica(
         await membership.join(discover)
         offers = Offers()
         offers.add(*membership.offered)
-        nursery.start_soon(network.serve, lambda call: offers.answer(call, _NoTokens()), offers)
+        nursery.start_soon(network.serve, offers.answer, offers)
         async with membership.open_server(state, **options) as server, background_tasks() as tasks:
 
             async def follow() -> None:
@@ -95,10 +90,3 @@ def _check(config: AgentConfig) -> None:
             "a replicated object has neither access control nor other data centres: remove acl "
             "and bind_wan, or build a registry with open_catalog"
         )
-
-
-class _NoTokens:
-    async def answer(
-        self, _call: AgentCall, _needs: object, run: Callable[[Caller], Awaitable[S]], /
-    ) -> S:
-        return await run(UNRESTRICTED)

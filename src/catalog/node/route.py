@@ -14,14 +14,14 @@ from typing import Any, Final
 import trio
 
 import quorum
+from catalog.callers import UNRESTRICTED, Caller
 from catalog.cluster.membership import Membership
-from catalog.errors import CatalogError, NoLeader, Unavailable
-from catalog.node.control import AgentControl
+from catalog.errors import CatalogError, NoLeader, ServersNeeded, Unavailable
 from catalog.node.server import RunningServer
 from catalog.port.connections import NO_SERVER
 from catalog.port.errors import Unreachable
 from catalog.port.network import REGISTRY, join_streams
-from catalog.port.offers import call_of
+from catalog.port.offers import call_of, offered
 from catalog.port.serving import Accept
 from catalog.servers.route import Handle, Route, open_client
 from quorumkit.addresses import Address, format_address, parse_address
@@ -54,7 +54,15 @@ class HomeRoute(Route):
             self._config.hold,
             random,
         )
-        super().__init__(nursery, connect, self.diagnose)
+        super().__init__(nursery, connect, partial(self.diagnose, UNRESTRICTED))
+
+    def require_servers(self) -> None:
+        """Raise `ServersNeeded` if the cluster has none."""
+        if self._config.serverless:
+            raise ServersNeeded(
+                "this request needs servers, and this agent is serverless: it offers services, but "
+                "no KV store, sessions or locks. Start servers to use them"
+            )
 
     async def handle(self, *, stale: bool = False) -> Handle:
         """See `Route.handle`. A server that has no other way waits until it has started."""
@@ -77,8 +85,10 @@ class HomeRoute(Route):
             if self._replica(stale=False) is not before:
                 self.watches.send_away(Unavailable("another server is a better choice now"))
 
-    async def diagnose(self) -> None:
+    @offered(to_anyone=True, any_datacenter=True)
+    async def diagnose(self, _caller: Caller) -> None:
         """Raise the reason why this agent reaches no leader, if it knows one."""
+        self.require_servers()
         if (server := self._server()) is not None:
             if problem := server.problem():
                 raise NoLeader(problem)
@@ -86,7 +96,7 @@ class HomeRoute(Route):
             raise NoLeader(self._status.activity())
         else:
             await self._connections.send_to_any(
-                self._others, call_of(AgentControl.diagnose, (), {}), 0.0
+                self._others, call_of(HomeRoute.diagnose, (), {}), 0.0
             )
 
     async def serve_client(self, accept: Accept) -> None:

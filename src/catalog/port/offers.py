@@ -18,7 +18,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
 from attrs import field, frozen
 
@@ -122,22 +122,17 @@ def not_offered(name: str) -> ProtocolError:
     )
 
 
-class Guard(Protocol):
-    """Decides about the calls that an agent answers; see `catalog.node.access`."""
-
-    async def answer(
-        self,
-        call: AgentCall,
-        needs: Callable[[], list[Need]],
-        run: Callable[[Caller], Awaitable[T]],
-    ) -> T:
-        """Run a call if its token has what it needs, and return what that token may read."""
+Guard: TypeAlias = Callable[
+    [AgentCall, Callable[[], list[Need]], Callable[[Caller], Awaitable[Any]]], Awaitable[Any]
+]
+"""Gets a call, its needs and a function that runs it; see `AccessControl.answer`."""
 
 
 class Offers:
-    """The objects whose methods one agent offers."""
+    """The objects whose methods one agent offers. Without a `guard` it checks no tokens."""
 
-    def __init__(self) -> None:
+    def __init__(self, guard: Guard | None = None) -> None:
+        self._guard = guard
         self.by_name: dict[str, Offer] = {}
         self._owners: dict[str, object] = {}
 
@@ -149,16 +144,14 @@ class Offers:
                     if isinstance(offer := getattr(method, "offer", None), Offer):
                         self.by_name[offer.name], self._owners[offer.name] = offer, owner
 
-    async def answer(self, call: AgentCall, guard: Guard) -> Any:
+    async def answer(self, call: AgentCall) -> Any:
         """Run a call here, as far as the guard allows it."""
         offer, arguments = call.offer, call.arguments
         if (owner := self._owners.get(offer.name)) is None:
             raise not_offered(offer.name)
-        if offer.to_anyone:
-            unchecked = Caller()
-            unchecked.token = call.token
-            return await offer.method(owner, unchecked, **arguments)
-        return await guard.answer(
+        if offer.to_anyone or self._guard is None:
+            return await offer.method(owner, Caller(call.token), **arguments)
+        return await self._guard(
             call,
             lambda: needs_of(offer.method, owner, arguments),
             lambda caller: offer.method(owner, caller, **arguments),

@@ -84,7 +84,7 @@ class Status:
 
 @define(eq=False)
 class OpenClient:
-    """The state that a client shares with its parts, and with its facade for asyncio or for threads."""
+    """The state that a client shares with its parts, and with its facade for asyncio or threads."""
 
     servers: Servers
     state_type: Any

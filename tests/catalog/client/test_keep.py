@@ -366,8 +366,9 @@ async def test_only_the_secret_of_a_hold_gets_a_renewal_into_the_log(autojump_cl
                 await anonymous.do(command, "a guess")
         assert before == raft.applied_index
 
-        with pytest.raises(RowLost, match="a command has removed it"):
-            async with anonymous.with_token("worker").keep(Gpus.offer, LLAMA, exclusive=True):
-                await trio.sleep(3 * TTL)
-                await root.do(Admin.remove, "w1")
-                await trio.sleep_forever()
+        async with anonymous.with_token("worker").keep(Gpus.offer, LLAMA) as kept:
+            await trio.sleep(3 * TTL)
+            assert not kept.lost
+            await root.do(Admin.remove, "w1")
+            await trio.sleep(TTL)
+            assert await root.read(Gpus.listed)  # it has written the row again

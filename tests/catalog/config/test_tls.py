@@ -257,7 +257,10 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(agents, issue,
     await eventually(are_met)
     await there.wait_leader()
     large, trust = bytes(range(256)) * 1024, trust_of(issue(USER))
-    async with connect(client.address, trust=trust) as user, user.at("dc2").subscribe_keys() as keys:
+    async with (
+        connect(client.address, trust=trust) as user,
+        user.at("dc2").subscribe_keys() as keys,
+    ):
         assert () == await anext(keys)
         await user.at("dc2").put("k", large)
         assert large == (await anext(keys)).entry.value

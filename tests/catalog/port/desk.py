@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import trio
 
 from catalog.callers import Caller
@@ -57,6 +55,6 @@ def found(key: str) -> Reply[KeyValue | None]:
 
 async def serve(serving: Serving, desk: Desk, stream: trio.abc.Stream) -> None:
     """Serve one connection."""
-    offers, no_guard = Offers(), Any
+    offers = Offers()
     offers.add(desk)
-    await serving.serve(lambda call: offers.answer(call, no_guard), offers, stream)  # type: ignore[arg-type]
+    await serving.serve(offers.answer, offers, stream)

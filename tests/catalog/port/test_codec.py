@@ -104,9 +104,9 @@ def test_secrets_are_not_shown_in_logs():
 async def test_few_requests_about_one_agent_can_be_forwarded(offers):
     """A new method stays in its data centre unless its declaration says otherwise."""
     assert {
-        "AgentControl.diagnose",
         "AgentStatus.info",
         "AgentStatus.inspect_cluster",
+        "HomeRoute.diagnose",
         "Membership.change_keys",
         "Membership.members",
         "Wan.change_keys",

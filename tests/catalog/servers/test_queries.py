@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from catalog import NoPath, PermissionDenied, ReadOptions, ProtocolError
+from catalog import NoPath, PermissionDenied, ProtocolError, ReadOptions
 from catalog.registry.keys.part import Keys
 from catalog.testing import open_cluster
 from catalog.unchecked import evolve_unchecked

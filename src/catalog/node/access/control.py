@@ -38,7 +38,7 @@ PREPARE_SECONDS: Final = 3.0
 
 
 class AccessControl:
-    """The tokens and decisions of an agent; a `Guard`."""
+    """The tokens and decisions of an agent."""
 
     def __init__(
         self, config: AgentConfig, servers: Servers, nursery: trio.Nursery, authorizer: Authorizer
@@ -81,7 +81,7 @@ class AccessControl:
     async def caller(self, token: str) -> Caller:
         """Return the permissions of a token; raise `TokenNotFound` if it does not exist."""
         if not self._acl.enabled:
-            return _Unchecked(token, self._name)
+            return Caller(token, self._name)  # the servers may still check its token
         request = Request("a use of a token", host=CALLER_ADDRESS.get())
         return self._checked(request, token, await self._bearer(request, token))
 
@@ -91,9 +91,9 @@ class AccessControl:
         needs: Callable[[], list[Need]],
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
-        """See `Guard.answer`."""
+        """Run a call if its token has what it needs, and return what that token may read."""
         if not self._acl.enabled:
-            return await run(_Unchecked(call.token, self._name))
+            return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
         bearer = await self._bearer(request, call.token)
         caller, wanted = self._checked(request, call.token, bearer), needs()
@@ -162,10 +162,3 @@ class AccessControl:
         caller = CheckedCaller(bearer, report_only=self._acl.report_only, report=report)
         caller.token, caller.agent = secret, self._name
         return caller
-
-
-class _Unchecked(Caller):
-    """May do everything at this agent. The servers may still check its token."""
-
-    def __init__(self, token: str, agent: str) -> None:
-        self.token, self.agent = token, agent

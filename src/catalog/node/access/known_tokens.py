@@ -7,27 +7,23 @@ remembered.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from logging import WARNING
 from math import inf
 from pathlib import Path
 from typing import Final
 
 import trio
 from attrs import Factory, define
-from cattrs import BaseValidationError, structure, unstructure
 
 import quorum
-from catalog.errors import CatalogError, TokenNotFound, Unavailable
-from catalog.log import log_event
+from catalog.config.saved_files import SavedFile
+from catalog.errors import CatalogError, StartError, TokenNotFound, Unavailable
 from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import Bearer
 from catalog.servers.servers import Servers
-from quorumkit.durable_files import write_durably
 
-FILE: Final = "permissions"
+FILE: Final = "permissions.json"
 TOKENS_MAX: Final = 1024
 """If more tokens are watched or saved, those that were used least recently are forgotten."""
 IDLE_SECONDS: Final = 600.0
@@ -144,12 +140,11 @@ class SavedTokens:
     """The last known state of tokens; without a directory it is only in memory."""
 
     def __init__(self, directory: Path | None) -> None:
-        self._path = None if directory is None else directory / FILE
+        self._file = SavedFile(directory, FILE, dict[str, Bearer], "delete it")
         self._bearers: dict[str, Bearer] = {}
         self._changed = trio.Event()
-        if self._path is not None:
-            with suppress(OSError, ValueError, AttributeError, BaseValidationError):  # only a cache
-                self._bearers = structure(json.loads(self._path.read_bytes()), dict[str, Bearer])
+        with suppress(StartError):  # it is only a cache
+            self._bearers = self._file.load() or {}
 
     def get(self, secret: str) -> Bearer | None:
         """Return a token as it was last seen."""
@@ -167,19 +162,10 @@ class SavedTokens:
 
     async def run(self) -> None:
         """Write the changes until cancelled."""
-        while self._path is not None:
+        while (directory := self._file.directory) is not None:
             await self._changed.wait()
             self._changed = trio.Event()
-            await trio.to_thread.run_sync(_write, self._path, dict(self._bearers))
+            if not await self._file.try_to_save(dict(self._bearers)):
+                with suppress(OSError):  # the old file may have tokens that have ended
+                    await trio.to_thread.run_sync((directory / FILE).unlink)
             await trio.sleep(SAVE_SECONDS)
-
-
-def _write(path: Path, bearers: dict[str, Bearer]) -> None:
-    try:
-        path.parent.mkdir(0o700, parents=True, exist_ok=True)
-        write_durably(path, json.dumps(unstructure(bearers)).encode(), mode=0o600)
-    except OSError as error:
-        text = "%(file)s cannot be written: %(error)s"
-        log_event(WARNING, "not_saved", text, file=str(path), error=str(error))
-        with suppress(OSError):
-            path.unlink()  # it may have tokens that have ended

@@ -51,6 +51,7 @@ class CheckedCaller(Caller):
         self, bearer: Bearer, *, report_only: bool, report: Callable[[str], None] | None = None
     ) -> None:
         """`report` gets each denial that report-only mode does not enforce."""
+        super().__init__()
         self.accessor = bearer.accessor
         self.permissions = permissions_of(bearer)
         self._report_only, self._report = report_only, report

@@ -27,6 +27,7 @@ from catalog.node.access.server import AccessServer
 from catalog.node.control import AgentControl
 from catalog.node.local.registrar import Registrar
 from catalog.node.lookups import Lookups
+from catalog.node.route import HomeRoute
 from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import AccessRole, AccessRows, Mode, Policy, Token
 from catalog.registry.base import BaseRegistry
@@ -170,7 +171,7 @@ STEPS: dict[str, list[Any]] = {
 WAITING = ReadOptions(after=1, wait=0.01)
 CALLS: dict[str, list[Case]] = {
     OPEN: [case(AgentStatus.info), case(AgentStatus.ready), case(Operator.peers),
-           case(Wan.datacenters), case(AgentControl.servers), case(AgentControl.diagnose)],
+           case(Wan.datacenters), case(AgentControl.servers), case(HomeRoute.diagnose)],
     NOBODY: [
         case(AccessServer.bootstrap), case(Tokens.mode), case(Tokens.export),
         case(Tokens.set_mode, None), case(Tokens.set_mode, Mode(Access.WRITE, "dc1")),

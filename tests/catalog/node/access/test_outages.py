@@ -274,7 +274,7 @@ async def test_permissions_survive_a_restart_without_servers(
     settings = {"join": [server.address], "acl": acl, "data_dir": tmp_path / "c"}
     client = await agents.start("c", **settings)
     await client.with_token(secret).register(Service("web", replication="gossip"), keep=True)
-    path = tmp_path / "c" / "permissions"
+    path = tmp_path / "c" / "permissions.json"
 
     async def is_saved() -> bool:
         return path.exists() and b"global-management" in path.read_bytes()

@@ -79,7 +79,7 @@ async def test_a_program_registers_its_service_again(agents, eventually, token):
             assert await registered()
             await agents.crash("edge")
             again = await agents.start("edge", join=[server.address], bind=edge.address)
-            while not again.statistics().services:
+            while not (await again.info())["services"]:
                 assert await registered()
         await eventually(deregistered)
 
