@@ -1,7 +1,11 @@
 """The last results of queries, each kept current by one watch of `quorum`.
 
-A copy serves any number of equal blocking queries, subscriptions and cached reads, and an agent's
-own checks of tokens. It outlives all servers.
+A copy serves any number of equal blocking queries, subscriptions and cached reads. It outlives all
+servers.
+
+New copies stand in line, and each begins when an earlier one has got its first result. If thousands
+began at once, their work would stall the event loop of the server, and their timeouts would run
+while they wait for each other. Turns do not prevent that, because they wait for no answer.
 """
 
 from __future__ import annotations
@@ -22,6 +26,12 @@ if TYPE_CHECKING:
 
 UNUSED_MAX: Final = 512
 """The number of copies without a reader. Above it, the one that was used least recently ends."""
+STARTING_MAX: Final = 32
+"""The number of copies that wait for their first result at the same time."""
+
+STARTING_SECONDS: Final = 2.0
+"""A copy without a result makes room for the next one after this time, as in an outage."""
+
 CONTACT_SECONDS: Final = 0.5
 """The pause between two looks at the contact of all copies with their servers."""
 
@@ -37,7 +47,11 @@ class Copy:
         self.current_at = -inf
         """The last time at which it was connected."""
         self.lost_at = trio.current_time()
-        """When it was made, or else when it last lost its server."""
+        """When it began, or else when it last lost its server."""
+        self.begun = trio.Event()
+        """Set when it has left the line. Its readers send their own first reads only then."""
+        self.answered = trio.Event()
+        """Set by its first result, or by its end."""
         self.rewinds = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
         self.readers, self.ends_at, self.scope = 0, 0.0, trio.CancelScope()
@@ -63,10 +77,12 @@ class Copy:
                 async for reply in self.source:
                     self.rewinds += self.reply is not None and reply.index < self.reply.index
                     self.reply, self.connected, self.current_at = reply, True, trio.current_time()
+                    self.answered.set()
                     current_turns().let_in(self._waiting)
         except Exception as error:  # noqa: BLE001 - its readers get it
             self._error = error
             current_turns().let_in(self._waiting)
+        self.answered.set()
 
     def check_contact(self) -> None:
         """Wake the readers if the watch has lost or found its server."""
@@ -87,6 +103,7 @@ class Copies:
         self._copies: dict[Hashable, Copy] = {}
         self._unused: dict[Hashable, Copy] = {}
         """The copies without a reader, the least recently used one first."""
+        self._starting = trio.Semaphore(STARTING_MAX)
         self._is_checked = False
 
     @property
@@ -120,7 +137,18 @@ class Copies:
             if self._copies.get(key) is copy:
                 self._drop(key)
 
-        self._start(follow)
+        async def begin() -> None:
+            try:
+                async with self._starting:
+                    copy.lost_at = trio.current_time()
+                    copy.begun.set()
+                    self._start(follow)
+                    with trio.move_on_after(STARTING_SECONDS):
+                        await copy.answered.wait()
+            finally:
+                copy.begun.set()  # its readers learn that the agent or the client is closed
+
+        self._start(begin)
         if not self._is_checked:
             self._is_checked = True
             self._start(self._check)

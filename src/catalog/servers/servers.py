@@ -180,6 +180,8 @@ class Servers:
         """Return a reply as soon as its index is above `after`: a blocking query."""
         deadline = trio.current_time() + options.wait
         if not (copy.connected and copy.reply and copy.reply.index == after):
+            with trio.move_on_at(deadline):
+                await copy.begun.wait()
             first = await ask()
             if first.index > after or (first.index < after and await self._is_unknown(after)):
                 return first

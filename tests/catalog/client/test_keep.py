@@ -11,7 +11,17 @@ from attrs import define, evolve
 
 import catalog
 import quorum
-from catalog import AccessConfig, Holder, KeptTable, PermissionDenied, Refused, RowLost
+from catalog import (
+    WRITE,
+    AccessConfig,
+    Holder,
+    KeptTable,
+    Need,
+    PermissionDenied,
+    Refused,
+    RowLost,
+    needs,
+)
 from catalog.registry.access.part import Tokens
 from catalog.registry.access.values import Policy, Token
 from catalog.registry.kept import Holders, RowHeld
@@ -24,6 +34,7 @@ LLAMA, QWEN = Worker("w1", "llama"), Worker("w1", "qwen")
 
 @define
 class Admin(Gpus):
+    @needs(Need("gpus", WRITE))
     @quorum.command
     def offer(self, worker: Worker, holder: Holder) -> None:
         Gpus.offer(self, worker, holder)

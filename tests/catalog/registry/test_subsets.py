@@ -103,7 +103,7 @@ async def test_a_bug_in_the_agents_own_work_is_not_taken_for_a_missing_part(
 ):
     """It ends the agent, like any other bug."""
 
-    def broken(*_):
+    def broken(*_, **__):
         raise TypeError("a bug")
 
     monkeypatch.setattr("catalog.node.local.anti_entropy.difference", broken)

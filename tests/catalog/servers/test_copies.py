@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import groupby
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -43,6 +44,38 @@ async def test_readers_share_a_read_and_take_turns(autojump_clock):
     assert 1 == RUNS.count("run")
     pauses = [len(list(steps)) for idle, steps in groupby(RUNS, "round".__eq__) if not idle]
     assert max(pauses) <= 256
+
+
+async def test_a_burst_of_distinct_readers_waits_in_line(autojump_clock, monkeypatch, caplog):
+    """Their first reads take longer than a timeout together. None fails, and the server is well."""
+    replies = []
+
+    async def wait(token):
+        replies.append(await client.with_token(token).query(ReadOptions(after=index), Jobs.names))
+
+    async with one_server(clients=1) as cluster, trio.open_nursery() as nursery:
+        client = cluster.nodes["c1"]
+        index = await client.do(Jobs.put, Job("old"))
+        with monkeypatch.context() as slow:
+            runs = SimpleNamespace(append=lambda _: autojump_clock.jump(0.02))
+            slow.setattr("tests.catalog.jobs.RUNS", runs)
+            for number in range(300):
+                nursery.start_soon(wait, str(number))
+            await trio.sleep(30)
+        await client.do(Jobs.put, Job("new"))
+
+    assert [("new", "old")] * 300 == [reply.value for reply in replies]
+    assert "may miss changes" not in caplog.text
+
+
+async def test_a_pause_of_its_process_does_not_make_a_server_behind(autojump_clock, caplog):
+    """It confirms within a second that it is current, so its readers need not move."""
+    async with one_server():
+        for _ in range(5):
+            await trio.sleep(3.1)
+            autojump_clock.jump(5)
+
+    assert "may miss changes" not in caplog.text
 
 
 async def test_a_reader_confirms_the_leader_before_it_joins_others(autojump_clock):
