@@ -276,7 +276,7 @@ def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     named(
-        "servers/test_watches.py::test_a_watch_does_not_go_back_to_the_state_of_a_replica_that_is_behind"
+        "servers/test_watches.py::test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_up"
     )
 )
 def watch_returns_to_a_lagging_replica(patch: pytest.MonkeyPatch) -> None:

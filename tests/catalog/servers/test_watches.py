@@ -73,6 +73,27 @@ async def test_a_watch_does_not_go_back_to_the_state_of_a_replica_that_is_behind
     assert [0, 1, 2, 3] == seen
 
 
+async def test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_up(
+    autojump_clock, cluster, monkeypatch
+):
+    """A replica counts as current for some seconds, in which the others may have shown more."""
+    raft, server = cluster._network.raft, cluster.nodes["s1"]
+    await server.hand_over()
+    watch = server.watch(Jobs.count)
+    with monkeypatch.context() as elsewhere:
+        elsewhere.setattr(server.node._home, "_is_behind", lambda: True)
+        raft.isolate("s1")
+        await cluster.nodes["s2"].do(Jobs.add)
+        assert 1 == await anext(watch)
+    assert not server.node.server.is_behind
+    with trio.move_on_after(1):
+        pytest.fail(f"the watch has gone back to {await anext(watch)}")
+    raft.heal()
+    await cluster.nodes["s2"].do(Jobs.add)
+
+    assert 2 == await anext(watch)
+
+
 async def test_a_cancelled_step_misses_nothing(autojump_clock, node):
     """The iterator can be used again after a timeout."""
     watch = node.watch(Jobs.count)
