@@ -31,10 +31,9 @@ class AgentStatus:
     """The Raft server while it runs, or else the reason why it does not."""
     command_names: tuple[str, ...] = ()
     """The commands of the class that the server replicates."""
-    needs_token: bool = False
-    """See `AgentInfo`, also for `instance`."""
     count_services: Callable[[], int] = int
     instance: str = Factory(lambda: uuid4().hex)
+    """See `AgentInfo.instance`."""
     lacking: dict[str, str] = Factory(dict)
     """By name, the servers that the autopilot here does not admit, each with the reason."""
     last_exclusion: str = ""
@@ -88,7 +87,7 @@ class AgentStatus:
             state=self.activity(),
             instance=self.instance,
             uptime=self.uptime,
-            needs_token=self.needs_token,
+            needs_token=config.acl.denies,
             services=self.count_services(),
         )
         if server is None:

@@ -60,11 +60,10 @@ class AccessControl:
         """Switch between logging denials and enforcing them; see also `AccessServer`."""
         self._acl = evolve_unchecked(self._acl, report_only=enabled)
 
-    def token(self, *, own: bool) -> str:
-        """Return the secret for the agent's own work, or else for users who present none."""
-        if own:
-            return self.tokens.agent if self._acl.enabled else ""
-        return self.tokens.default
+    @property
+    def own_token(self) -> str:
+        """The secret for the agent's own work."""
+        return self.tokens.agent if self._acl.enabled else ""
 
     async def run(self) -> None:
         """Save the known tokens, and know in advance those that an outage will need."""

@@ -22,9 +22,7 @@ from attrs import evolve
 import quorum
 from catalog.callers import Caller
 from catalog.cluster.leader_task import RETRY_SECONDS, repeat_while_leading
-from catalog.cluster.members import KnownAgents
-from catalog.cluster.operator import Operator
-from catalog.config.agent import AgentConfig
+from catalog.cluster.membership import Membership
 from catalog.errors import (
     DISABLED,
     AccessDisabled,
@@ -34,7 +32,6 @@ from catalog.errors import (
     Refused,
 )
 from catalog.log import log_event
-from catalog.port.connections import Connections
 from catalog.port.offers import CALLER_ADDRESS, AgentCall, call_of, offered
 from catalog.registry.access.authorizer import Authorizer
 from catalog.registry.access.part import Tokens
@@ -54,22 +51,16 @@ MIRROR_ROWS_MAX: Final = 32
 class AccessServer:
     """Every agent offers its methods. A server also calls `run`."""
 
-    def __init__(  # noqa: PLR0917
+    def __init__(
         self,
-        config: AgentConfig,
+        membership: Membership,
         authorizer: Authorizer,
-        agents: KnownAgents,
-        operator: Operator,
-        connections: Connections,
         ask_elsewhere: Callable[[AgentCall], Awaitable[Any]],
     ) -> None:
-        self._config, self._authorizer, self._agents = config, authorizer, agents
-        self._operator, self._connections, self._ask_elsewhere = (
-            operator,
-            connections,
-            ask_elsewhere,
-        )
-        acl = config.acl
+        config, acl = membership.config, membership.config.acl
+        self._config, self._authorizer, self._agents = config, authorizer, membership.agents
+        self._operator, self._connections = membership.operator, membership.network.connections
+        self._ask_elsewhere = ask_elsewhere
         primary = "" if acl.primary_datacenter == config.datacenter else acl.primary_datacenter
         self._mode = Mode(DEFAULTS[acl.default_policy], config.datacenter, acl.report_only, primary)
         self._must_write, self._has_written = trio.Event(), trio.Event()
