@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from math import inf
 from pathlib import Path
 from typing import Any, Self, TypeGuard, cast
@@ -146,6 +146,10 @@ def _check_key(_self: AgentConfig, attribute: Attribute[Any], value: str | None)
         raise ConfigError(f"{attribute.name} must be 32 random bytes as base64 (or 16, or 24)")
 
 
+def _strings(value: Iterable[str]) -> tuple[str, ...]:
+    return address_list(value)
+
+
 @frozen
 class AgentConfig:
     """Settings of one agent; see `open_catalog`."""
@@ -167,7 +171,7 @@ class AgentConfig:
     """The directory for a server's log, and for every agent's registrations and gossip encryption
     keys. `None`: all of this is in memory, and lost when the agent stops."""
     join: tuple[str, ...] = field(
-        default=(), kw_only=True, converter=address_list, validator=_check_join
+        default=(), kw_only=True, converter=_strings, validator=_check_join
     )
     """Some agents of the cluster, as `host:port` or as names of SRV records. They are resolved at
     each attempt, and one that answers is enough; see docs/registries/discovery.md."""
@@ -220,7 +224,7 @@ class AgentConfig:
     advertise_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
     """`host:port` at which other data centres reach this server, if it is not `bind_wan`."""
     retry_join_wan: tuple[str, ...] = field(
-        default=(), kw_only=True, converter=address_list, validator=_check_join
+        default=(), kw_only=True, converter=_strings, validator=_check_join
     )
     """`bind_wan` of some servers of other data centres. The server tries to join them until it
     succeeds, and works meanwhile. One that answers is enough for all servers of both data
