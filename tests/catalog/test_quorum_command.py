@@ -102,6 +102,7 @@ async def test_all_other_requests_are_refused():
         catalog.open_catalog(config) as agent,
         quorum.connect([config.bind], catalog.Registry) as client,
     ):
+        await agent.with_token(ROOT).get("key")  # until access control is on, all is refused
         for request in (
             lambda: client.add_member("s2", "127.0.0.1:1"),
             lambda: client.remove_member("s1"),

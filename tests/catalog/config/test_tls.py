@@ -243,8 +243,12 @@ async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, 
         await here.at("dc3").put("k", b"v")
 
 
-async def test_a_user_reaches_another_data_centre_through_tunnels(agents, issue, eventually):
+async def test_a_user_reaches_another_data_centre_through_tunnels(
+    agents, issue, eventually, monkeypatch
+):
     """Each of the three hops has TLS of its own, so the user's certificate is only for dc1."""
+    # Otherwise the user may skip the client agent, and dial the server that it has learned of.
+    monkeypatch.setattr("catalog.client.remote.RemoteAgent._anyone", lambda it: it._given)
     alone = {"server": True, "bootstrap_expect": 1, **WAN}
     gateway = await agents.start("s1", **alone, **issue("s1", ROLE))
     far = {"datacenter": "dc2", "retry_join_wan": [gateway.address_wan]}
