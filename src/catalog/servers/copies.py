@@ -10,19 +10,16 @@ while they wait for each other. Turns do not prevent that, because they wait for
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from copy import copy as copy_of
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
 from catalog.registry.calls import Reply
 from catalog.turns import current_turns
-
-if TYPE_CHECKING:
-    from catalog.servers.servers import Results
 
 UNUSED_MAX: Final = 512
 """The number of copies without a reader. Above it, the one that was used least recently ends."""
@@ -36,10 +33,20 @@ CONTACT_SECONDS: Final = 0.5
 """The pause between two looks at the contact of all copies with their servers."""
 
 
+class Source(Protocol):
+    """The results of a query; see `catalog.servers.servers.Results`."""
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage."""
+
+    def __aiter__(self) -> AsyncIterator[Reply[Any]]: ...
+
+
 class Copy:
     """The last result of one query."""
 
-    def __init__(self, source: Results[Any]) -> None:
+    def __init__(self, source: Source) -> None:
         self.source = source
         self.reply: Reply[Any] | None = None
         self.connected = False
@@ -112,9 +119,7 @@ class Copies:
         return sum(one.readers for one in self._copies.values())
 
     @contextmanager
-    def reading(
-        self, key: Hashable, source: Callable[[], Results[Any]], linger: float
-    ) -> Iterator[Copy]:
+    def reading(self, key: Hashable, source: Callable[[], Source], linger: float) -> Iterator[Copy]:
         """Keep a copy current during the block, and for `linger` seconds after it."""
         self._unused.pop(key, None)
         copy = self._copies.get(key) or self._add(key, source())
@@ -129,7 +134,7 @@ class Copies:
                 if len(self._unused) > UNUSED_MAX:
                     self._drop(next(iter(self._unused)))
 
-    def _add(self, key: Hashable, source: Results[Any]) -> Copy:
+    def _add(self, key: Hashable, source: Source) -> Copy:
         copy = self._copies[key] = Copy(source)
 
         async def follow() -> None:

@@ -12,19 +12,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 from random import Random
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import trio
 
 from catalog.errors import CatalogError, NotRegistered
 from catalog.node.local import probes
 from catalog.node.local.probes import PROBES, Result
+from catalog.node.local.registrations import LocalState
+from catalog.registry.calls import Reply
 from catalog.registry.services.checks import AliasCheck, Probe, ScriptCheck, Status, worst
 from catalog.registry.services.values import NodeView
 from catalog.servers.options import ReadOptions
-
-if TYPE_CHECKING:
-    from catalog.node.local.registrar import Registrar
 
 ALIAS_SECONDS: Final = 60.0
 """The time that an alias check waits for a change before it asks again."""
@@ -36,10 +35,25 @@ TIMEOUT_STEPS: Final = 4
 ActiveCheck: TypeAlias = Probe | AliasCheck
 
 
+class Checked(Protocol):
+    """The owner of the checks; `catalog.node.local.registrar.Registrar` describes the methods."""
+
+    local: LocalState
+
+    async def wait_checks(self) -> list[str]:
+        """Return the IDs of the checks that have changed."""
+
+    def take_result(self, check_id: str, status: Status, output: str) -> None:
+        """Take the result of a check."""
+
+    async def look(self, node: str, check_id: str, options: ReadOptions) -> Reply[NodeView | None]:
+        """Read the node that an alias check stands for."""
+
+
 class CheckRunner:
     """Runs the checks that are registered with this agent."""
 
-    def __init__(self, registrar: Registrar, *, random: Random, scripts: bool = False) -> None:
+    def __init__(self, registrar: Checked, *, random: Random, scripts: bool = False) -> None:
         self._registrar = registrar
         self._random = random
         self._scripts = scripts
