@@ -24,8 +24,15 @@ from uuid import uuid4
 import trio
 from attrs import evolve
 
-from catalog.client.renewal import PAUSE_SECONDS, RELEASE_SECONDS, Renewal
-from catalog.errors import CatalogError, Indeterminate, Refused, RowLost, Unavailable
+from catalog.client.renewal import PAUSE_SECONDS, RELEASE_SECONDS, Renewal, release_soon
+from catalog.errors import (
+    CatalogError,
+    Indeterminate,
+    PermissionDenied,
+    Refused,
+    RowLost,
+    Unavailable,
+)
 from catalog.log import log_event
 from catalog.registry.kept import NOT_HELD, Holder, Holders, RowHeld
 from catalog.servers.servers import Servers
@@ -56,7 +63,8 @@ class KeptRow(Generic[Row]):
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)
         self._ttl, self._lease, self._reason = inf, Leased(-inf), ""
-        self._renewal = Renewal(self._name, self._renew, self._extend, RENEW_SHARE)
+        renew = partial(self._change_hold, Holders.renew)
+        self._renewal = Renewal(self._name, renew, self._extend, RENEW_SHARE)
         self._renewing = trio.CancelScope()
         self._block_ended = trio.Event()
 
@@ -114,7 +122,7 @@ class KeptRow(Generic[Row]):
             # An exclusive block in another thread may still run, and nobody else must get the row
             # before its time is over.
             if not (isinstance(self, Leased) and self.is_used_elsewhere):
-                await self._end(nursery, patience=0 if is_lost else RELEASE_SECONDS)
+                await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
 
     @property
     def _name(self) -> str:
@@ -131,8 +139,14 @@ class KeptRow(Generic[Row]):
         self._lease.end()
         self._renewing.cancel()
 
-    async def _renew(self) -> bool:
-        return await self._servers().do(Holders.renew, self._holder.id)
+    async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
+        """Renew or release the hold. With access control that is denied once it has ended."""
+        try:
+            return await self._servers().do(command, self._holder.id)
+        except PermissionDenied:
+            if await self._servers().read(Holders.find, self._holder.id) is not None:
+                raise
+            return False
 
     async def _write(self, row: Row, *, begins: bool) -> None:
         self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=begins)
@@ -206,19 +220,11 @@ class KeptRow(Generic[Row]):
                 if not exists:
                     return
 
-    async def _end(self, nursery: trio.Nursery, *, patience: float) -> None:
-        """Release the hold. If that takes long, the block does not wait for it."""
-        with trio.move_on_after(patience, shield=True):
-            await self._release()
-            return
-        with suppress(RuntimeError):  # the client is closing, so the row expires
-            nursery.start_soon(self._release)
-
     async def _release(self) -> None:
         """Go on through an outage, after which the next block would wait for this one's hold."""
         while True:
             try:
-                await self._servers().do(Holders.release, self._holder.id)
+                await self._change_hold(Holders.release)
             except (Unavailable, Indeterminate):
                 await trio.sleep(PAUSE_SECONDS[1])
                 continue

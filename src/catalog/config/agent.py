@@ -55,12 +55,6 @@ def is_loopback(host: str) -> bool:
     return host in ("localhost", "::1") or host.startswith("127.")
 
 
-def check_duration(name: str, value: object) -> None:
-    """Raise `ConfigError` unless a setting is a number of seconds above 0."""
-    if not _is_number(value) or not 0 < value < 86400 * 366:
-        raise ConfigError(f"{name} must be a number of seconds above 0, not {value!r}")
-
-
 def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
     if value is not None:
         parse_address(value, what=attribute.name)
@@ -90,7 +84,8 @@ def _check_datacenter(_self: AgentConfig, _attribute: Attribute[Any], value: obj
 
 
 def _check_duration(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
-    check_duration(attribute.name, value)
+    if not _is_number(value) or not 0 < value < 86400 * 366:
+        raise ConfigError(f"{attribute.name} must be a number of seconds above 0, not {value!r}")
 
 
 def _check_retry_join(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:

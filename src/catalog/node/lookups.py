@@ -49,7 +49,7 @@ UNKNOWN: Final[Reply[Any]] = Reply(None, 0, partial=True)
 
 
 class Read(NamedTuple):
-    """What a caller wants to know. Equal reads share their results."""
+    """The question of a caller. Equal reads share their results."""
 
     query: Callable[..., Reply[Any]]
     arguments: tuple[tuple[str, Any], ...]
@@ -313,7 +313,7 @@ class Lookups:
             await trio.sleep(RETRY_SECONDS)
 
     async def _wait_available(self, read: Read, mode: Consistency) -> None:
-        with suppress(CatalogError, TypeError, ValueError):  # a refusal is an answer, too
+        with suppress(CatalogError, ValueError):  # a refusal is an answer, too
             await self._wait_raft(read, ReadOptions(mode))
         self._unavailable.discard(mode)
 

@@ -2,14 +2,28 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
+from functools import partial
+from uuid import uuid4
 
 import pytest
 import trio
-from attrs import define
+from attrs import define, evolve
 
 import catalog
 import quorum
-from catalog import Holder, KeptTable, Refused, RowLost
+from catalog import (
+    WRITE,
+    AccessConfig,
+    Holder,
+    KeptTable,
+    Need,
+    PermissionDenied,
+    Refused,
+    RowLost,
+    needs,
+)
+from catalog.registry.access.part import Tokens
+from catalog.registry.access.values import Policy, Token
 from catalog.registry.kept import Holders, RowHeld
 from catalog.testing import open_cluster
 from examples.gpus import Gpus, Worker, stay_listed
@@ -20,6 +34,7 @@ LLAMA, QWEN = Worker("w1", "llama"), Worker("w1", "qwen")
 
 @define
 class Admin(Gpus):
+    @needs(Need("gpus", WRITE))
     @quorum.command
     def offer(self, worker: Worker, holder: Holder) -> None:
         Gpus.offer(self, worker, holder)
@@ -344,3 +359,27 @@ async def test_a_refused_rival_cannot_release_the_hold(autojump_clock, cluster):
         await other.do(Holders.release, refusal.value.rival)
 
         assert await listed(cluster) == (LLAMA,)
+
+
+async def test_only_the_secret_of_a_hold_gets_a_renewal_into_the_log(autojump_clock):
+    """A block with few rights still renews its row, and learns when a command has removed it."""
+    acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root")
+    policy = Policy(str(uuid4()), "gpus", 'feature "gpus" { policy = "write" }')
+    async with open_cluster(Admin, servers=1, configure=partial(evolve, acl=acl)) as cluster:
+        anonymous, raft = cluster.nodes["c1"], cluster.nodes["s1"].raft
+        root = anonymous.with_token("root")
+        await root.do(Tokens.set_policy, policy)
+        await root.do(Tokens.set_token, Token(str(uuid4()), "worker", policies=[policy.id]))
+        await trio.sleep(1)
+        before = raft.applied_index
+        for command in (Holders.renew, Holders.release):
+            with pytest.raises(PermissionDenied):
+                await anonymous.do(command, "a guess")
+        assert before == raft.applied_index
+
+        async with anonymous.with_token("worker").keep(Gpus.offer, LLAMA) as kept:
+            await trio.sleep(3 * TTL)
+            assert not kept.lost
+            await root.do(Admin.remove, "w1")
+            await trio.sleep(TTL)
+            assert await root.read(Gpus.listed)  # it has written the row again

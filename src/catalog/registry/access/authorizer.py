@@ -51,6 +51,7 @@ class CheckedCaller(Caller):
         self, bearer: Bearer, *, report_only: bool, report: Callable[[str], None] | None = None
     ) -> None:
         """`report` gets each denial that report-only mode does not enforce."""
+        super().__init__()
         self.accessor = bearer.accessor
         self.permissions = permissions_of(bearer)
         self._report_only, self._report = report_only, report
@@ -133,7 +134,7 @@ class CheckedCaller(Caller):
 
 @define
 class Authorizer:
-    """What one agent adds to the replicated tokens: its clock and its logs.
+    """One agent's additions to the replicated tokens: its clock and its logs.
 
     A server attaches it to its replica, where queries may use it from other threads.
     """
