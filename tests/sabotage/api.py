@@ -29,8 +29,6 @@ class Procedure:
     name: str
     promises: str
     """A regular expression for the names of the guarantees that depend on the rule."""
-    skipped: int = 0
-    """Runs at the start that are known not to show it."""
 
     def watch(self, row: Row) -> Verdict:
         """See `Watcher.watch`."""
@@ -38,7 +36,7 @@ class Procedure:
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)
             for count in range(RUNS_MAX):
-                if violation := run(first + (self.skipped + count) * len(SCENARIOS)).violation:
+                if violation := run(first + count * len(SCENARIOS)).violation:
                     caught = re.search(self.promises, violation.promise) is not None
                     return Verdict(f"API simulation: {violation.promise}", caught, count + 1)
         return Verdict(f"API simulation: {self.promises}", caught=False, seeds=RUNS_MAX)
@@ -50,7 +48,11 @@ def api_local_error_is_a_result(patch):
     patch.setattr(local_errors, "is_local", lambda _error: False)
 
 
-@broken(Procedure("replace_disks", "Exactly once", skipped=14))
+@broken(
+    Named(
+        "tests/quorum/machine/test_sessions.py::test_a_repetition_gets_the_result_and_changes_nothing"
+    ),
+)
 def api_repetition_applied(patch):
     """A command that is sent again is applied again."""
     decide = Sessions._command
@@ -62,7 +64,10 @@ def api_repetition_applied(patch):
     patch.setattr(Sessions, "_command", sabotaged)
 
 
-@broken(Procedure("do_nothing", "Mutual exclusion", skipped=33))
+@broken(
+    Procedure("do_nothing", "Mutual exclusion"),
+    Named("tests/quorum/batteries/test_batteries_driver.py::test_a_lock_lets_one_in_at_a_time"),
+)
 def api_block_outlives_its_lease(patch):
     """A holder goes on after its lease has ended."""
     patch.setattr(lock, "TRUSTED", 5.0)
@@ -98,7 +103,12 @@ def api_versions_used_twice(patch):
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
 
 
-@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress|Fencing", skipped=130))
+@broken(
+    Named(
+        "tests/quorum/trio/test_lost_disks.py::"
+        "test_the_first_server_asks_the_addresses_that_it_knows"
+    )
+)
 def api_bootstrap_without_a_search(patch):
     """A founder with an empty disk does not look for its cluster."""
 

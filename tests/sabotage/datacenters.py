@@ -16,9 +16,9 @@ from tests.sabotage.registry_runs import RegistryRuns, named
 from tests.sabotage.rows import broken
 
 
-def across(promises: str, first: int = 0) -> RegistryRuns:
+def across(promises: str) -> RegistryRuns:
     """Return a watcher that simulates two data centres and expects one of these violations."""
-    return RegistryRuns(promises, first, datacenters=2)
+    return RegistryRuns(promises, datacenters=2)
 
 
 # --- isolation between data centres ---

@@ -12,10 +12,11 @@ from quorum.core.messages import AppendEntries, Members
 from quorum.core.raft import Raft
 from quorum.core.state import State
 from tests.sabotage.mixes import CHANGES, CRASHES, ELECTED, INSTANT, PAUSES, PLAIN
-from tests.sabotage.rows import CrashPoints, Named, Orders, Seeds, broken
+from tests.sabotage.rows import CrashPoints, Named, Orders, Scenario, Seeds, broken
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_election.py::"
+PAPER = "tests/quorum/core/test_paper.py::"
 
 
 @broken(
@@ -75,7 +76,7 @@ def hard_state_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None, term=0))
 
 
-@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}, first=478))
+@broken(Scenario("election", "a_vote_that_a_crash_has_lost_does_not_count_in_the_term_before"))
 def vote_and_term_in_two_writes(patch):
     """Writes the vote before the term: a crash between them leaves a new vote in an old term."""
     crash = SimulatedDisk.crash
@@ -119,7 +120,10 @@ def said_too_early(patch):
     patch.setattr(Raft, "_post", sabotaged)
 
 
-@broken(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "nodes": 5}, first=3))
+@broken(
+    Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "nodes": 5}),
+    Scenario("paper", "a_vote_counts_once_however_often_it_comes"),
+)
 def votes_counted_by_number(patch):
     """A server counts votes, not voters, so that a repeated answer counts twice."""
     handle, number = election.on_vote_reply, count()
@@ -171,7 +175,7 @@ def log_not_compared(patch):
     patch.setattr(election, "on_request_vote", sabotaged)
 
 
-@broken(Seeds(ELECTED, {"faults": CRASHES, "config": PLAIN, "steps": 1000}, first=82))
+@broken(Named(PAPER + "test_up_to_date_means_later_term_then_longer_log"))
 def length_only(patch):
     """A server compares logs by length, not by the term of the last entry first."""
     handle = election.on_request_vote
@@ -202,7 +206,7 @@ def minority_elects(patch):
     )
 
 
-@broken(Seeds(ELECTED, {"faults": CHANGES}, first=57))
+@broken(Scenario("membership", "learners_elect_no_leader"))
 def learners_elect(patch):
     """A server asks learners for their votes, and counts them."""
     won = majority.won

@@ -53,8 +53,6 @@ class Chaos:
 
     promises: str
     """A regular expression for the names of these invariants."""
-    first: int = 0
-    """The first seed. Rows that need a rare mix of faults begin near a seed that has it."""
     simulate: Callable[..., Report] = run
 
     def watch(self, row: Row) -> Verdict:
@@ -62,7 +60,7 @@ class Chaos:
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)
             for count in range(1, SEEDS_MAX + 1):
-                violations = self.simulate(self.first + count - 1, periods=PERIODS).violations
+                violations = self.simulate(count - 1, periods=PERIODS).violations
                 if violations:
                     promise = violations[0].promise
                     caught = re.fullmatch(self.promises, promise) is not None
@@ -123,7 +121,7 @@ def equal_updates_replace(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "supersedes", sabotaged)
 
 
-@broken(Chaos("Transition", first=6))
+@broken(Chaos("Transition"), named("test_updates.py::test_a_newer_suspicion_starts_afresh"))
 def alive_clears_its_suspicion(patch: pytest.MonkeyPatch) -> None:
     """An old Alive clears a suspicion of the same incarnation."""
 
@@ -267,7 +265,7 @@ def metadata_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "set_meta", sabotaged)
 
 
-@broken(Chaos("Authenticity|Transition", first=20))
+@broken(named("test_conflicts.py::test_a_name_used_twice_is_reported_and_the_first_owner_stays"))
 def name_taken(patch: pytest.MonkeyPatch) -> None:
     """Another process takes over the name of a living member."""
 
@@ -348,13 +346,13 @@ def dead_helpers_count(patch: pytest.MonkeyPatch) -> None:
 # --- anti-entropy, reconnecting and leaving ---------------------------------------------------
 
 
-@broken(Chaos("Convergence", first=20))
+@broken(named("test_join.py::test_failed_members_are_tried_again_whatever_the_size_of_the_cluster"))
 def no_reconnect(patch: pytest.MonkeyPatch) -> None:
     """Failed members and seeds are not tried again: partitions never heal."""
     patch.setattr(join, "reconnect", nothing)
 
 
-@broken(Chaos("Convergence", first=24))
+@broken(named("test_anti_entropy.py::test_a_list_that_has_changed_is_no_longer_the_same"))
 def one_fingerprint(patch: pytest.MonkeyPatch) -> None:
     """All lists have the same fingerprint, so no difference is found."""
     patch.setattr(anti_entropy, "fingerprint", lambda *_: bytes(16))

@@ -11,7 +11,7 @@ from quorum.core.messages import Entries, Members
 from quorum.core.progress import Mode, Progress
 from quorum.core.raft import Raft
 from tests.sabotage.mixes import CHANGES, CRASHES
-from tests.sabotage.rows import Named, Orders, Seeds, broken
+from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
 TESTS = "tests/quorum/core/test_membership.py::"
 
@@ -79,7 +79,7 @@ def changes_overlap(patch):
     patch.setattr(membership, "on_members_proposed", sabotaged)
 
 
-@broken(Seeds("Configuration", {"faults": CHANGES}, first=115))
+@broken(Scenario("membership", "a_truncated_configuration_is_rolled_back"))
 def configuration_kept(patch):
     """The server keeps using a configuration whose entry was truncated."""
     truncate = Log.truncate
@@ -210,7 +210,7 @@ def nothing_sent_when_compacted(patch):
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
 
 
-@broken(Seeds("Liveness", first=376))
+@broken(Scenario("snapshots", "a_snapshot_that_was_lost_is_sent_again"))
 def lost_snapshot_awaited(patch):
     """A server waits for ever for a snapshot that was lost in transit."""
     handle = snapshots.on_snapshot_sent

@@ -46,9 +46,6 @@ WITHIN_LEASES = Faults(
 )
 """All that can happen to a holder or its leader, with clock rates just within the bound."""
 
-DRIFTING = Faults(timed=("leader cut off",), interval=3.0, drift=0.5)
-"""Isolated leaders, with clock rates that differ by up to 1.5 / 0.5."""
-
 ELECTED = "Election|Leader Completeness|State Machine Safety"
 """The invariants that depend on the election rules."""
 

@@ -12,7 +12,6 @@ from quorum.core.raft import Raft
 from quorum.core.state import State
 from quorum.pending.requests import Pending
 from quorum.trio.futures import SharedWaiter, Waiter
-from tests.sabotage.mixes import DRIFTING, PLAIN
 from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
 STALE = "Read linearizability"
@@ -25,7 +24,7 @@ def read_unconfirmed(patch):
     patch.setattr(reads, "confirmed_round", lambda _: 10**9)
 
 
-@broken(Seeds(STALE, {"faults": DRIFTING, "config": PLAIN, "steps": 800}, first=236))
+@broken(Scenario("reads", "an_answer_to_an_earlier_round_confirms_nothing"))
 def read_by_earlier_round(patch):
     """A reply to a round from before the read confirms it."""
     begin = reads.begin
@@ -38,7 +37,10 @@ def read_by_earlier_round(patch):
     patch.setattr(reads, "begin", sabotaged)
 
 
-@broken(Seeds(STALE, first=67), Orders(STALE, 3, 11, {"reads": 1, "instant_disks": True}))
+@broken(
+    Scenario("reads", "a_new_leader_answers_only_after_its_first_commit"),
+    Orders(STALE, 3, 11, {"reads": 1, "instant_disks": True}),
+)
 def read_before_first_commit(patch):
     """A new leader answers reads by a commit index that may be out of date."""
     begin = reads.begin

@@ -25,6 +25,11 @@ STAYS_DELETED = (
 simulated = partial(Chaos, simulate=partial(record_chaos.run, nodes=3))
 
 
+def named(test: str) -> Named:
+    """Return the watcher for a unit test of the records, which must fail."""
+    return Named(f"tests/rumor/core/test_records.py::test_{test}", rows="tests.sabotage.records")
+
+
 @broken(simulated("RecordState"))
 def change_applied_across_a_gap(patch: pytest.MonkeyPatch) -> None:
     """A change is applied before its predecessors, so a deletion among them is lost."""
@@ -61,14 +66,17 @@ def records_outlive_a_failure(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE and drop(*args))
 
 
-@broken(simulated("RecordOwner", first=10))
+@broken(simulated("RecordOwner"), named("the_records_of_a_process_end_when_another_replaces_it"))
 def records_outlive_a_restart(patch: pytest.MonkeyPatch) -> None:
     """The records of a process stay when another one has replaced it."""
     drop = records.on_member
     patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE or drop(*args))
 
 
-@broken(simulated("RecordConvergence", first=9))
+@broken(
+    simulated("RecordConvergence"),
+    named("an_exchange_sends_and_requests_the_changes_that_were_missed"),
+)
 def no_anti_entropy_for_records(patch: pytest.MonkeyPatch) -> None:
     """Exchanges leave out records, so a member that missed a change never gets it."""
     patch.setattr(records, "compare", lambda *_: ((), ()))

@@ -30,8 +30,6 @@ class RegistryRuns:
 
     promises: str
     """A regular expression for the names of those invariants."""
-    first: int = 0
-    """The first seed. Rows that need a rare mix of faults begin near a seed that has it."""
     datacenters: int = 1
     users: type[WanWorkload] = WanWorkload
     """The users of several data centres."""
@@ -41,7 +39,7 @@ class RegistryRuns:
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)
             for count in range(1, SEEDS_MAX + 1):
-                violations = self.play(self.first + count - 1).violations
+                violations = self.play(count - 1).violations
                 if violations:
                     promise = violations[0].promise
                     caught = re.fullmatch(self.promises, promise) is not None

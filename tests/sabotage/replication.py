@@ -127,7 +127,10 @@ def conflict_kept(patch):
     patch.setattr(Log, "agreement", lambda log, entries: min(entries.last, log.last_index))
 
 
-@broken(Seeds(LOGS + "|Liveness|Cluster clock", {"faults": CRASHES, "steps": 800}, first=15))
+@broken(
+    Seeds(LOGS + "|Liveness|Cluster clock", {"faults": CRASHES, "steps": 800}),
+    Named("tests/quorum/core/test_paper.py::test_entries_after_a_gap_or_another_past_are_refused"),
+)
 def consistency_unchecked(patch):
     """A server accepts entries whatever comes before them."""
     handle = replication.on_append_entries
@@ -261,7 +264,7 @@ def no_window(patch):
     patch.setattr(Progress, "ready", sabotaged)
 
 
-@broken(Seeds("Exactly once|Linearizability", first=240))
+@broken(Scenario("forwarding", "a_message_that_comes_twice_is_appended_once"))
 def forwarded_twice(patch):
     """A server appends what a follower passes on once more when the message comes twice."""
     handle = forwarding.on_forward
@@ -273,13 +276,7 @@ def forwarded_twice(patch):
     patch.setattr(forwarding, "on_forward", sabotaged)
 
 
-@broken(
-    Seeds(
-        "Log Matching|No exception|Persistence|Acknowledgement|Leader",
-        {"faults": CRASHES},
-        first=128,
-    )
-)
+@broken(Scenario("replication", "replaced_entries_do_not_return_after_a_restart"))
 def old_tail_kept_on_disk(patch):
     """Overwrites entries on disk without cutting off what came behind the ones replaced."""
 

@@ -31,7 +31,11 @@ from tests.simulation.raft.world.invariants import Violation
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 SEEDS_MAX = 300
-"""The limit on seeds per row. Rows need under 100, but draws change with the simulator."""
+"""The limit on seeds per row. Rows need under 100, but draws change with the simulator.
+
+A fault that needs more gets an aimed test instead: a seed that was chosen for it would show it only
+until the next change of the simulator.
+"""
 
 STEPS = 400
 
@@ -96,14 +100,13 @@ class Seeds:
     """A regular expression for the names of those invariants."""
     options: dict[str, Any] = field(factory=dict)
     """For `run`: most rows are found by seeds as they come, some need a certain mix of faults."""
-    first: int = 1
 
     def watch(self, row: Row) -> Verdict:
         """See `Watcher.watch`."""
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)
             for count in range(1, SEEDS_MAX + 1):
-                report = run(self.first + count - 1, **{"steps": STEPS, **self.options})
+                report = run(count, **{"steps": STEPS, **self.options})
                 # A run ends at its first violation, which may be another consequence of the fault.
                 promise = report.violations[0].promise if report.violations else ""
                 if promise and re.search(self.promises, promise):

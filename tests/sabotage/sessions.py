@@ -27,7 +27,12 @@ def repetition_applied(patch):
     patch.setattr(Sessions, "_command", sabotaged)
 
 
-@broken(Seeds(REPEATED, {"faults": CRASHES, "steps": 800}, first=15))
+@broken(
+    Seeds(REPEATED, {"faults": CRASHES, "steps": 800}),
+    Named(
+        "tests/quorum/machine/test_sessions.py::test_a_repetition_gets_its_result_from_a_snapshot"
+    ),
+)
 def results_left_out_of_snapshots(patch):
     """A server takes snapshots without what it remembers of its clients' commands."""
     pack = session_image.pack

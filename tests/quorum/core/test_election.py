@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import Mock
 
 import pytest
 from attrs import evolve
@@ -21,6 +22,7 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Raft
 from tests.simulation.raft.world import run
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 ABC = Members(voters=("a", "b", "c"))
 
@@ -54,6 +56,19 @@ def test_a_vote_leaves_only_after_it_is_durable_and_in_one_write_with_the_term()
     assert (write.term, write.vote) == (3, "b")
     answer = voter.step([Persisted(write.ticket)], now=0.1)
     assert [Send("b", VoteReply(3, granted=True))] == sends(answer)
+
+
+def test_a_vote_that_a_crash_has_lost_does_not_count_in_the_term_before():
+    """The server voted for b in term 2, and crashed while it wrote its vote for c in term 3."""
+    disk = SimulatedDisk(term=2, vote="b", mark=SnapshotMark(members=ABC))
+    disk.queue += persists(make(term=2, vote="b").step([Received("c", ask(3))], now=0.1))
+    assert [(3, "c")] == [(write.term, write.vote) for write in disk.queue]
+    disk.crash(Mock(randint=min))  # no pending write survives
+
+    restarted = Raft("a", disk.load(), Config(), now=0.0, random=random.Random(1))
+    effects = restarted.step([Received("c", ask(2))], now=0.1)
+
+    assert [Send("c", VoteReply(2, granted=False))] == sends(effects)
 
 
 def test_a_campaign_at_the_start_is_a_pre_vote():

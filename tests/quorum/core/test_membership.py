@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorum.config import Config, Tuning
-from quorum.core.effects import Admit, Answer, Refusal, Refuse, Role
+from quorum.core.effects import Admit, Announce, Answer, Refusal, Refuse, Role
 from quorum.core.events import MembersProposed, Proposed, Recovered, TransferRequested
 from quorum.core.messages import Members, SnapshotMark, TimeoutNow
 
@@ -209,6 +209,23 @@ def test_learners_get_the_log_but_do_not_vote(make_group):
     group.propose("a", b"y")
     group.settle(lambda sender, to, _: {sender, to} <= {"a", "d"})
     assert commit == group.nodes["a"].statistics().commit
+
+
+def test_learners_elect_no_leader(make_group):
+    """One voter and two learners are three of five servers, but no majority of the voters."""
+    group = make_group()
+    group.elect("a")
+    join(group, "d", "e")
+    change(group, "a", "abc", learners="de")
+    group.settle()
+    group.pass_time(1.0)
+    group.log.clear()
+    assert all(members_of(group, name).learners == ("d", "e") for name in "cde")
+
+    group.pass_time(10.0, lambda sender, to, _: {sender, to} <= set("cde"))
+
+    announced = [effect for name in "cde" for effect in group.effects(name, Announce)]
+    assert Role.LEADER not in {effect.role for effect in announced}
 
 
 def test_leadership_moves_on_request(make_group):

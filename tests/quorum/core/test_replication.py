@@ -14,6 +14,7 @@ from quorum.core.events import Persisted, Proposed, Received, Recovered
 from quorum.core.messages import AppendEntries, AppendReply, Entries, Kind, Members, SnapshotMark
 from quorum.core.raft import Raft
 from quorum.net import wire
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 ABC = Members(voters=("a", "b", "c"))
 
@@ -79,6 +80,18 @@ def test_conflicting_entries_are_replaced_in_one_write(run):
     (write,) = [e for e in effects if isinstance(e, Persist)]
     assert (2, run(2, 2, b"new")) == (write.term, write.entries)
     assert (server.statistics().last_index, server.statistics().last_term) == (2, 2)
+
+
+def test_replaced_entries_do_not_return_after_a_restart(run):
+    """One new entry replaces two old ones, so the write must also shorten the log on the disk."""
+    server, disk = follower(), SimulatedDisk.bootstrap(ABC)
+    effects = hear(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x", b"old", b"older")))
+    effects += hear(server, AppendEntries(2, 1, 1, 0, 1, run(2, 2, b"new")))
+    disk.queue += [e for e in effects if isinstance(e, Persist)]
+    disk.begin()
+    disk.finish()
+
+    assert (b"x", b"new") == disk.load().entries.payloads
 
 
 def test_the_commit_index_stops_at_the_last_entry_that_was_verified(run):

@@ -136,6 +136,16 @@ def test_a_repetition_gets_the_result_and_changes_nothing(feed, sessions):
     assert ["a"] == lines(sessions)
 
 
+def test_a_repetition_gets_its_result_from_a_snapshot(feed, sessions):
+    """A server that has started from a snapshot knows the command, and does not apply it again."""
+    once = command_request(1, 1, 1, b"a")
+    feed(open_request(1), once)
+    sessions.restore(snapshot_bytes(sessions))
+
+    assert (1, "a") == feed(once)
+    assert ["a"] == lines(sessions)
+
+
 def test_numbers_may_come_in_any_order(feed, sessions):
     """Commands that are under way together overtake each other."""
     feed(open_request(1))

@@ -141,6 +141,15 @@ def test_different_lists_are_answered_with_a_digest() -> None:
     assert answer == SendReply(5, expected)
 
 
+def test_a_list_that_has_changed_is_no_longer_the_same() -> None:
+    """A member compares its list with two others, of which one has heard of a new member."""
+    asked = only(SendRequest, Bench("a", config=QUIET).hear(message=OTHER, source="a"))[0].request
+    equal, larger = Bench("a", config=QUIET), Bench("a", "b", config=QUIET)
+    answers = [only(SendReply, one.step(RequestReceived(5, asked)))[0] for one in (equal, larger)]
+
+    assert [Same, Digest] == [type(answer.reply) for answer in answers]
+
+
 OTHER = Ping(7, "a", "me", b"0" * 16)
 """A ping of a member whose list is not the same as ours."""
 

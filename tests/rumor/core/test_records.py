@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from rumor.core.effects import RecordChanged, SendRequest
-from rumor.core.events import PublishRequested, RequestReceived
-from rumor.core.messages import Ping, Push, RecordGossip
+from rumor.core.events import PublishRequested, ReplyReceived, RequestReceived
+from rumor.core.messages import Alive, Digest, Ping, Push, RecordGossip
 from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, only
 
@@ -47,3 +47,25 @@ def test_a_deleted_key_stays_deleted_when_its_owner_fails_and_returns() -> None:
     effects = bench.hear(alive("a", 1), SET, message=FROM_B) + bench.step(RequestReceived(1, old))
 
     assert [] == only(RecordChanged, effects)
+
+
+def test_the_records_of_a_process_end_when_another_replaces_it() -> None:
+    """The member restarted so quickly that nobody saw it fail."""
+    bench = Bench("a", "b")
+    bench.hear(SET, message=FROM_B)
+    effects = bench.hear(Alive("a", address_of("a"), 1, b"", run_id=7))
+
+    assert [RecordChanged("a", "key", None)] == only(RecordChanged, effects)
+
+
+def test_an_exchange_sends_and_requests_the_changes_that_were_missed() -> None:
+    """This member has a change of a that b lacks, and b has one of its own that was lost."""
+    bench = Bench("a", "b")
+    bench.hear(SET, message=FROM_B)
+    (first,) = only(SendRequest, bench.hear(message=Ping(1, "b", "me", bytes(16)), source="b"))
+    digest = Digest((), records=(RecordVersion("b", 0, 1),))
+    (second,) = only(SendRequest, bench.step(ReplyReceived(first.ticket, digest)))
+
+    assert isinstance(second.request, Push)
+    assert (RecordDelta("a", 0, 1, 0, (("key", 1, b"v"),)),) == second.request.records
+    assert (RecordVersion("b", 0, 0),) == second.request.records_wanted
