@@ -102,6 +102,8 @@ async def test_all_other_requests_are_refused():
         catalog.open_catalog(config) as agent,
         quorum.connect([config.bind], catalog.Registry) as client,
     ):
+        # This waits until access control is on. Before that, a backup is refused with any token.
+        await agent.with_token(ROOT).do(Keys.put, "first", b"")
         for request in (
             lambda: client.add_member("s2", "127.0.0.1:1"),
             lambda: client.remove_member("s1"),
