@@ -30,6 +30,10 @@ from tests.clocks import holding, without_pauses
 SEED_VARIABLE = "QUORUMKIT_SEED"
 ROOT = Path(__file__).resolve().parent
 
+# The tests start some hundred processes, each of which would otherwise compile all that it imports.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
+
 gc.set_threshold(10_000)  # with the default of 700, collecting takes a twentieth of the time
 
 # A slow or busy machine must not make a test fail. The parent profile is explicit, because

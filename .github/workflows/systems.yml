@@ -33,6 +33,6 @@ jobs:
         run: python -m pip install --requirement tests/requirements.txt --editable . --editable apps/agent --editable apps/balancer --editable apps/patroni ${{ runner.os != 'Windows' && '--editable apps/sqlite' || '' }}
       - name: Whole programs, disks and sockets
         run: python -m pytest @tests/systems/portable.txt
-      - name: The README's test command
+      - name: The short tests of the library and its applications
         if: ${{ !cancelled() && runner.os != 'Windows' }}
-        run: python -m pytest --numprocesses auto
+        run: python -m pytest --numprocesses auto tests apps

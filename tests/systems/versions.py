@@ -3,7 +3,7 @@
 Run this before each release. Each combination gets a temporary environment. The last lines are a
 table, and the exit status is 0 only if every row passed.
 
-    python -m tests.systems.versions            # the README's first test command, twelve times
+    python -m tests.systems.versions            # all short tests, twelve times
     python -m tests.systems.versions --quick    # only the tests that depend most on versions
     python -m tests.systems.versions --python 3.13 --only lowest -- -m long tests/quorum
     python -m tests.systems.versions --wheel    # build all wheels, and test the library's alone
@@ -113,11 +113,13 @@ def lock() -> int:
 def run_tests(python: str, versions: str, tests: list[str]) -> str:
     """Run the tests in a fresh environment. `lowest` means the lowest release that has a wheel."""
     applications: tuple[str, ...] = APPLICATIONS
+    library: tuple[str, ...] = ("tests",)
     if python.endswith("t"):  # RE2, which the agent needs, has no wheels for it
         applications = ("apps/balancer", "apps/patroni", "apps/sqlite")
+        library = LIBRARY_TESTS
         tests = [one for one in tests if not one.startswith("apps/agent")]
-        if not any(Path(ROOT, one.partition("::")[0]).exists() for one in tests if one):
-            tests += [*LIBRARY_TESTS, *(f"{one}/tests" for one in applications)]
+    if not any(Path(ROOT, one.partition("::")[0]).exists() for one in tests if one):
+        tests = [*tests, *library, *(f"{one}/tests" for one in applications)]
     with TemporaryDirectory(prefix="quorumkit-") as directory:
         interpreter, excluded = Path(directory, "bin", "python"), Path(directory, "excluded.txt")
         excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))

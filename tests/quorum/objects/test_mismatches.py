@@ -131,6 +131,7 @@ for annotation in [*ANNOTATIONS, float | None]:
 """
 
 
+@pytest.mark.long  # tests/library.txt has no NumPy
 def test_a_scalar_of_numpy_is_kept_under_each_annotation():
     """It runs in another process, because NumPy's threads would keep this one from forking."""
     subprocess.run([sys.executable, "-c", NUMPY_SCRIPT], check=True, cwd=Path(__file__).parents[3])
