@@ -69,7 +69,7 @@ def is_constant(one: object) -> bool:
 
 def describe_constant(name: str, value: object) -> str:
     """Return the text below a constant's definition. Autodoc does not follow imports to it."""
-    packages = {module.partition(".")[0] for module in MODULES} | {"quorumkit"}
+    packages = {module.partition(".")[0] for module in MODULES}
     for path, module in list(sys.modules.items()):
         is_there = path.partition(".")[0] in packages and vars(module).get(name) is value
         if is_there and (text := texts_of_constants(module).get(name)):

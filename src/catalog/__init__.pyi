@@ -45,8 +45,6 @@ from catalog.errors import TokenNotFound as TokenNotFound
 from catalog.errors import Unavailable as Unavailable
 from catalog.members import Member as Member
 from catalog.node.replicated import open_replica as open_replica
-from catalog.node.running import RunningNode as RunningNode
-from catalog.node.server import RunningServer as RunningServer
 from catalog.port.offers import offered as offered
 from catalog.registry.base import BaseRegistry as BaseRegistry
 from catalog.registry.calls import Reply as Reply
@@ -71,4 +69,3 @@ from catalog.registry.transactions import Outcome as Outcome
 from catalog.servers.options import Consistency as Consistency
 from catalog.servers.options import ReadOptions as ReadOptions
 from catalog.standard import open_catalog as open_catalog
-from catalog.statistics import Gauge as Gauge

@@ -29,6 +29,7 @@ from catalog.cluster.status import AgentStatus
 from catalog.config.addresses import parse_address
 from catalog.config.tls import SecretTrust, Trust
 from catalog.errors import ConfigError, PermissionDenied, TokenNotFound
+from catalog.limits import WAIT_SECONDS_MAX
 from catalog.members import Member
 from catalog.node.local.registrar import Registrar
 from catalog.node.lookups import Lookups
@@ -51,7 +52,7 @@ from catalog.registry.sessions.values import Behaviour, SessionRecord
 from catalog.registry.standard import Registry
 from catalog.registry.steps import Step
 from catalog.registry.transactions import Aborted, Outcome, Transactions, check_steps
-from catalog.servers.options import WAIT_SECONDS_MAX, Consistency, ReadOptions
+from catalog.servers.options import Consistency, ReadOptions
 from quorumkit.addresses import address_list
 from quorumkit.nursery import shielded_tasks
 from quorumkit.secret import read_secret

@@ -25,18 +25,19 @@ Constructors raise plain `ValueError` or `TypeError` for invalid arguments, such
 nothing was sent, and nothing changed.
 """
 
-# ruff: noqa: PLC0414 - the aliases export the shared classes
-
 import enum
 from typing import TypeAlias
 
-from quorum.errors import AppliedWithoutResult as AppliedWithoutResult
-from quorum.errors import ConfigError as ConfigError
-from quorum.errors import Denied, QuorumError
-from quorum.errors import Indeterminate as Indeterminate
-from quorum.errors import Overloaded as Overloaded
-from quorum.errors import ProtocolError as ProtocolError
-from quorum.errors import Unavailable as Unavailable
+from quorum.errors import (
+    AppliedWithoutResult,
+    ConfigError,
+    Denied,
+    Indeterminate,
+    Overloaded,
+    ProtocolError,
+    QuorumError,
+    Unavailable,
+)
 
 CatalogError: TypeAlias = QuorumError
 """The base class of the exceptions of both packages."""
@@ -174,3 +175,28 @@ class AccessDisabled(CatalogError):
     Nothing was done.
     Enable it on the servers (`[acl]` in the configuration file).
     """
+
+
+__all__ = [
+    "AccessDisabled",
+    "AgentFailed",
+    "AppliedWithoutResult",
+    "CatalogError",
+    "ConfigError",
+    "Indeterminate",
+    "NoLeader",
+    "NoPath",
+    "NoServers",
+    "NotRegistered",
+    "Overloaded",
+    "PermissionDenied",
+    "ProtocolError",
+    "Refusal",
+    "Refused",
+    "RowLost",
+    "ServersNeeded",
+    "SessionLost",
+    "StartError",
+    "TokenNotFound",
+    "Unavailable",
+]

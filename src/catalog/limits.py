@@ -1,4 +1,4 @@
-"""Validators and converters for the fields of arguments and rows, with their limits.
+"""The registry's limits, and validators and converters for the fields of arguments and rows.
 
 Each error names the field, its value and what is allowed.
 """
@@ -22,7 +22,18 @@ META_KEY_CHARS_MAX = 128
 META_VALUE_CHARS_MAX = 512
 OUTPUT_CHARS_MAX = 4096
 """Longer outputs and descriptions are cut, as in Consul."""
+SERVERS_MAX = 9
+"""The largest number of voters: more make each write slower, without a useful gain in safety."""
+VALUE_BYTES_MAX = 512 * 1024
+"""Size of a key's value; as in Consul."""
+STEPS_MAX = 128
+"""The number of steps in a transaction; as in Consul."""
+LOCK_DELAY_SECONDS_MAX = 60.0
+"""The longest lock-delay; as in Consul."""
+WAIT_SECONDS_MAX = 600.0
+"""The longest time for which a read may wait for a change, as in Consul."""
 INTERVAL_SECONDS_MIN = 0.01
+"""The shortest interval, timeout or wait."""
 DURATION_SECONDS_MAX = 366 * 86400.0
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters, and halves of surrogate pairs, which UTF-8 cannot encode."""
@@ -199,22 +210,18 @@ def clip(output: str) -> str:
 
 
 __all__ = [
-    "check_count",
-    "check_index",
-    "check_interval",
-    "check_meta",
+    "INTERVAL_SECONDS_MIN",
+    "LOCK_DELAY_SECONDS_MAX",
+    "SERVERS_MAX",
+    "STEPS_MAX",
+    "VALUE_BYTES_MAX",
+    "WAIT_SECONDS_MAX",
     "check_name",
     "check_names",
-    "check_number",
     "check_optional_name",
     "check_text",
     "clip",
-    "duration_range",
-    "each_of",
-    "frozen_mapping",
-    "integer_range",
     "mapping_field",
     "seconds",
     "strings",
-    "text_line",
 ]

@@ -57,7 +57,7 @@ from quorumkit.addresses import (
 )
 from quorumkit.listeners import wildcard_host
 from quorumkit.secret import FILE_VARIABLE, VARIABLE
-from quorumkit.settings import make, read
+from quorumkit.settings import from_table, read
 
 __all__ = ["Parts", "Settings", "load_settings"]
 
@@ -280,7 +280,7 @@ def load_settings(
     found, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
     found.pop("servers", None)  # that variable is for clients
     if isinstance(given.get("raft"), Config):  # it replaces the table, which may hold a mistake
-        make(Config, found.get("raft", {}), f"{source}: raft", error=ConfigError)
+        from_table(Config, found.get("raft", {}), f"{source}: raft", error=ConfigError)
     found |= _secret_settings(given)
     for name, value in given.items():
         if isinstance(value, dict) and name in TABLES:
@@ -289,7 +289,7 @@ def load_settings(
             found[name] = value
     for name, kind in TABLES.items():
         if name in found and not isinstance(found[name], kind):
-            found[name] = make(kind, found[name], f"{source}: {name}", error=ConfigError)
+            found[name] = from_table(kind, found[name], f"{source}: {name}", error=ConfigError)
     found.setdefault("cluster", default_cluster)
     if "name" not in found and "directory" in found:
         found = _defaults_without_name(found) | found
@@ -299,7 +299,7 @@ def load_settings(
             raise ConfigError(
                 f"{name} is missing: give it as an argument, or set {PREFIX}{name.upper()}"
             )
-    settings: Settings = make(Settings, found, f"the arguments, {source}", error=ConfigError)
+    settings: Settings = from_table(Settings, found, f"the arguments, {source}", error=ConfigError)
     return settings
 
 

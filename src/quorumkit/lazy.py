@@ -14,9 +14,9 @@ from typing import Any
 
 
 def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
-    """Return `__getattr__`, `__dir__` (PEP 562) and `__all__` for a package.
+    """Return `__getattr__`, `__dir__` (PEP 562) and `__all__` for a package or a module.
 
-    The names and their modules are those in `__init__.pyi`, which type checkers read, too:
+    The names and their modules are those in its `.pyi` file, which type checkers read, too:
     `from catalog.agent import Agent as Agent`.
     """
     modules = {
@@ -43,12 +43,14 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[st
 
 
 def _read_stub(package: str) -> bytes:
-    """Return the content of `__init__.pyi`, also from a ZIP file."""
+    """Return the content of the `.pyi` file, also from a ZIP file."""
+    is_package = hasattr(sys.modules[package], "__path__")
+    stub = "__init__.pyi" if is_package else f"{package.rpartition('.')[2]}.pyi"
     try:
-        return get_data(package, "__init__.pyi") or b""
+        return get_data(package, stub) or b""
     except OSError as error:
         top = package.partition(".")[0]
         raise ImportError(
-            f"{package} needs its file __init__.pyi at run time, and cannot read it ({error}): "
+            f"{package} needs its file {stub} at run time, and cannot read it ({error}): "
             f"bundle all its files, for PyInstaller with `--collect-all {top}`"
         ) from error

@@ -30,7 +30,7 @@ def read(
     return found, f"{prefix}..." if path is None else f"{prefix}... and {path}"
 
 
-def make(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any:
+def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any:
     """Build an instance of the attrs class `kind` from a table whose keys are its fields.
 
     Raises `error`, the caller's own class; the message begins with `where`.

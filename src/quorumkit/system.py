@@ -14,7 +14,6 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from io import TextIOWrapper
 from math import isclose
 from pathlib import Path
 from threading import TIMEOUT_MAX, Lock, current_thread, main_thread
@@ -42,8 +41,6 @@ RELOAD_SIGNALS: Final = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()
 
 PORT_TAKEN: Final = (errno.EADDRINUSE, errno.EACCES) if IS_WINDOWS else (errno.EADDRINUSE,)
 """The errors of `bind` after which another port may work. Windows reserves ranges of ports."""
-IP_PKTINFO: Final = 8 if sys.platform == "linux" else None
-"""The option that reports the destination of each datagram, which Python 3.11 does not name."""
 DATAGRAM_BYTES_MAX: Final = 65_535
 """No UDP datagram is larger."""
 
@@ -131,16 +128,6 @@ if sys.platform == "win32":
             code = ctypes.get_last_error()
             raise OSError(None, ctypes.FormatError(code), str(path), code)
         return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)
-
-
-def use_utf8_streams() -> None:
-    """Read and write pipes and files in UTF-8 on Windows, as Python does by itself from 3.15 on.
-
-    Their default there is a code page that lacks most characters.
-    """
-    for stream in (sys.stdin, sys.stdout, sys.stderr):
-        if IS_WINDOWS and isinstance(stream, TextIOWrapper):
-            stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
@@ -244,13 +231,6 @@ def open_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket
     if kind == socket.SOCK_DGRAM and opened.getsockopt(*send_buffer) < DATAGRAM_BYTES_MAX:
         opened.setsockopt(*send_buffer, DATAGRAM_BYTES_MAX)
     return opened
-
-
-def open_unix_socket() -> socket.socket:
-    """Return a Unix stream socket; raise `OSError` on a system that has none."""
-    if not hasattr(socket, "AF_UNIX"):
-        raise OSError("this system has no Unix sockets; use an address such as 127.0.0.1:8500")
-    return socket.socket(socket.AF_UNIX)
 
 
 def keep_alive(stream: trio.SocketStream) -> None:
@@ -388,16 +368,6 @@ def memory_bytes() -> tuple[int, int]:
 
     page = setting("SC_PAGE_SIZE")
     return page * setting("SC_PHYS_PAGES"), page * setting("SC_AVPHYS_PAGES")
-
-
-def trim_memory() -> bool:
-    """Return free memory to the system; true if there was any. Only GNU's C library can do this."""
-    import ctypes  # noqa: PLC0415
-
-    try:
-        return bool(ctypes.CDLL(None).malloc_trim(0))
-    except (AttributeError, OSError, TypeError):  # another C library, or another system
-        return False
 
 
 def require_trio(package: str) -> None:

@@ -4,9 +4,6 @@ __all__: list[str]  # noqa: PYI035 - all names below
 
 from rumor import aio as aio
 from rumor import blocking as blocking
-from rumor import snapshot as snapshot
-from rumor.config import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
-from rumor.config import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
 from rumor.config import Config as Config
 from rumor.core.effects import Conflicted as Conflicted
 from rumor.core.effects import EventsLost as EventsLost
@@ -42,8 +39,6 @@ from rumor.errors import QueryInvalid as QueryInvalid
 from rumor.errors import RecordsTooLarge as RecordsTooLarge
 from rumor.errors import Replayed as Replayed
 from rumor.errors import RumorError as RumorError
-from rumor.keyring import KEY_BYTES as KEY_BYTES
-from rumor.keyring import KEYS_MAX as KEYS_MAX
 from rumor.keyring import Keyring as Keyring
 from rumor.seeds import Discovery as Discovery
 from rumor.seeds import ResolveError as ResolveError
@@ -66,4 +61,3 @@ from rumor.trio.subscription import Subscription as Subscription
 from rumor.trio.view import AgentEvent as AgentEvent
 from rumor.trio.view import Member as Member
 from rumor.trio.view import MembershipEvent as MembershipEvent
-from rumor.wire.codec import MAGIC as MAGIC

@@ -106,6 +106,11 @@ def pack(records: Iterable[Record]) -> bytes:
     return b"".join(parts)
 
 
+def members_in_snapshot(data: bytes) -> dict[Name, Address]:
+    """Return the members that an agent's snapshot file lists, or raise `ProtocolError`."""
+    return read(data).members
+
+
 def read(data: bytes) -> Snapshot:
     """Read the bytes of a file, up to the first damaged record.
 

@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from catalog.limits import clip
-from catalog.registry.keys.values import VALUE_BYTES_MAX
+from catalog.limits import VALUE_BYTES_MAX, clip
 from catalog.registry.services.checks import HttpCheck, ScriptCheck, TcpCheck, TtlCheck
 from catalog.registry.services.values import Node, Service, ServiceAddress
 from catalog.registry.steps import PutKey

@@ -236,9 +236,9 @@ def test_each_package_tells_type_checkers_that_it_is_typed():
 
 
 def test_public_names_are_those_in_all():
-    """Each package says what it offers."""
-    for package in ("quorum", "rumor", "catalog"):
-        module = __import__(package)
+    """Each public module says what it offers."""
+    for package in MODULES:
+        module = import_module(package)
         assert module.__doc__
         assert all(hasattr(module, name) for name in module.__all__)
 
@@ -250,20 +250,57 @@ def is_public(name: str) -> bool:
     return not first or first in import_module(module).__all__
 
 
-@pytest.mark.lint
-def test_catalog_uses_only_public_names_of_quorum_and_rumor():
-    """The import contract sees only modules, and not the names that are taken from them."""
-    used = set()
-    for path in ROOT.glob("src/catalog/**/*.py*"):
-        for node in ast.walk(ast.parse(path.read_bytes())) if path.suffix != ".pyc" else ():
-            if isinstance(node, ast.ImportFrom):
-                used |= {f"{node.module}.{alias.name}" for alias in node.names}
-            elif isinstance(node, ast.Attribute):
-                used.add(ast.unparse(node))
-    ours = [name.replace(".errors.", ".") for name in used if re.match(r"(quorum|rumor)\.", name)]
+def names_from(packages: set[str], source: str) -> set[str]:
+    """Return the dotted names that a source imports from these packages, or reads from them."""
+    imported, modules, read = set(), set(), set()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ImportFrom):
+            imported |= {f"{node.module}.{alias.name}" for alias in node.names}
+        elif isinstance(node, ast.Import):
+            modules |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.Attribute):
+            read.add(ast.unparse(node))
+    bound = {name.partition(".")[0] for name in modules}  # elsewhere `catalog` is a variable
+    used = imported | modules | {name for name in read if name.partition(".")[0] in bound}
+    return {name for name in used if name.partition(".")[0] in packages}
 
-    assert "quorum.command" in ours
-    assert [] == sorted(name for name in ours if not is_public(name))
+
+@pytest.mark.lint
+@pytest.mark.parametrize(
+    ("folders", "packages"),
+    [
+        (["src/catalog"], {"quorum", "rumor"}),
+        (["apps/*/src", "apps/*/examples", "examples"], {"catalog", "rumor", "quorumkit"}),
+    ],
+    ids=["catalog", "applications and examples"],
+)
+def test_code_that_builds_on_a_package_uses_only_its_public_names(folders, packages):
+    """These are the names in `__all__` of the modules that docs/reference/api.md lists."""
+    used = {
+        (name_of(path), name.replace("quorum.errors.", "quorum."))
+        for folder in folders
+        for suffix in ("py", "pyi")
+        for path in ROOT.glob(f"{folder}/**/*.{suffix}")
+        for name in names_from(packages, path.read_text("utf-8"))
+    }
+
+    assert packages == {name.partition(".")[0] for _, name in used}
+    assert [] == sorted(f"{path}: {name}" for path, name in used if not is_public(name))
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import catalog.hidden",
+        "from catalog.hidden import Agent",
+        "from catalog.limits import CONTROL",
+        "def later():\n    from catalog import hidden",
+        "import catalog\ncatalog.limits.CONTROL.sub('', '')",
+    ],
+)
+def test_each_way_to_reach_a_private_name_is_noticed(source):
+    """The check above reads imports of modules and of names, and attributes of modules."""
+    assert not all(map(is_public, names_from({"catalog"}, source)))
 
 
 def test_the_library_with_its_tests_and_examples_needs_no_application():

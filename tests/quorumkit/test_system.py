@@ -5,7 +5,6 @@ from __future__ import annotations
 import _thread
 import asyncio
 import errno
-import io
 import os
 import signal
 import socket
@@ -154,25 +153,6 @@ def test_ctrl_c_ends_the_wait_for_a_lock_on_windows(monkeypatch):
         signal.signal(signal.SIGINT, inherited)
         rescue.cancel()
     assert not too_late.is_set()
-
-
-def test_output_to_a_pipe_has_all_characters_on_windows(monkeypatch):
-    """Its code page could not encode this name."""
-    pipe = io.BytesIO()
-    monkeypatch.setattr(system, "IS_WINDOWS", True)
-    streams = SimpleNamespace(stdin=None, stdout=io.TextIOWrapper(pipe, "cp1252"), stderr=None)
-    monkeypatch.setattr(system, "sys", streams)
-    system.use_utf8_streams()
-    print("Łódź", end="", file=streams.stdout, flush=True)
-
-    assert "Łódź".encode() == pipe.getvalue()
-
-
-def test_a_unix_socket_is_refused_with_advice_on_a_system_without_them(monkeypatch):
-    """Python for Windows has none."""
-    monkeypatch.delattr(socket, "AF_UNIX", raising=False)
-    with pytest.raises(OSError, match="no Unix sockets; use an address"):
-        system.open_unix_socket()
 
 
 @pytest.mark.parametrize("has_flock", [True, False])

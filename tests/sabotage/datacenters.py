@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 import trio
 
-from catalog import AgentConfig, Indeterminate, RunningNode
+from catalog import AgentConfig, Indeterminate
 from catalog.errors import NoServers
+from catalog.lowlevel import RunningNode
 from catalog.registry.keys.part import Keys
 from catalog.servers.servers import Servers
 from catalog.wan.pool import Pool

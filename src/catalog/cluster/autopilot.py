@@ -27,8 +27,8 @@ from enum import Enum
 from attrs import define, evolve, field, frozen
 
 import quorum
-from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
+from catalog.limits import SERVERS_MAX
 
 
 class GossipStatus(Enum):

@@ -28,9 +28,9 @@ from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.reports import HealthReport, Peer, PeersReport, ServerHealth
 from catalog.cluster.status import AgentStatus
-from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import ActiveAutopilotConfig
 from catalog.errors import CatalogError, Unavailable
+from catalog.limits import SERVERS_MAX
 from catalog.log import log_event
 from catalog.members import MemberHealth
 from catalog.port.connections import Connections

@@ -22,9 +22,9 @@ from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.operator import Operator
 from catalog.cluster.status import AgentStatus
-from catalog.config import SERVERS_MAX
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
+from catalog.limits import SERVERS_MAX
 from catalog.log import log_event
 from catalog.port.connections import Connections
 from catalog.port.network import Network

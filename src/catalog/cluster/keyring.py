@@ -28,6 +28,7 @@ from catalog.config.saved_files import SavedFile
 from catalog.errors import Indeterminate, StartError, Unavailable
 from catalog.log import log_event
 from catalog.members import KeyAction, KeysReport
+from rumor.wire import KEYS_MAX
 
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
@@ -118,7 +119,7 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
             if keys and encrypt != keys[0]:
                 text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
                 log_event(WARNING, "key_changed", text, node=config.name, file=str(file))
-            keys = (encrypt, *(key for key in keys if key != encrypt))[: rumor.KEYS_MAX]
+            keys = (encrypt, *(key for key in keys if key != encrypt))[:KEYS_MAX]
         elif encrypt is not None and encrypt not in keys:
             text = (
                 "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "

@@ -51,6 +51,7 @@ from catalog.port import offers
 from catalog.port.network import Network
 from quorumkit.cluster_ids import split_id, succeeds
 from quorumkit.nursery import background_tasks
+from rumor.wire import RECORDS_BYTES_CEILING
 
 if TYPE_CHECKING:
     from quorum.net import Link
@@ -317,7 +318,7 @@ async def open_membership(
         network.open_gossip(
             config.name,
             meta=metadata.to_meta(),
-            config=evolve(config.gossip, records_bytes_max=rumor.RECORDS_BYTES_CEILING),
+            config=evolve(config.gossip, records_bytes_max=RECORDS_BYTES_CEILING),
             cluster=config.pool,
             cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
             keyring=load_keyring(config),

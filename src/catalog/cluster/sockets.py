@@ -12,7 +12,7 @@ from attrs import define
 
 import quorum
 import quorum.net
-import rumor
+import rumor.wire
 from catalog.cluster.bootstrap_task import CALL_SECONDS
 from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.addresses import parse_address
@@ -72,7 +72,7 @@ class SocketNetwork:
                 name,
                 bind=self.listener.address,
                 advertise=self.address,
-                listener=self.listener.protocol(rumor.MAGIC),
+                listener=self.listener.protocol(rumor.wire.MAGIC),
                 **settings,
             ) as self.gossip:
                 yield self.gossip
@@ -155,7 +155,9 @@ async def open_network(
         claims_of_caller=(lambda hello: certified(hello.name)) if wan else None,
     )
     async with (
-        open_listener(bind, (MAGIC, rumor.MAGIC, *raft), later=raft, aliases=aliases) as listener,
+        open_listener(
+            bind, (MAGIC, rumor.wire.MAGIC, *raft), later=raft, aliases=aliases
+        ) as listener,
         background_tasks() as nursery,
     ):
         nursery.start_soon(listener.run)

@@ -19,15 +19,16 @@ from attrs.validators import instance_of
 
 import quorum
 import rumor
-from catalog.config import PORT, SERVERS_MAX
+from catalog.config import PORT
 from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.config.tls import AnyTrust, SecretTrust, Trust, role_name
 from catalog.errors import ConfigError
-from catalog.limits import check_meta, check_name, frozen_mapping
+from catalog.limits import SERVERS_MAX, check_meta, check_name, frozen_mapping
 from quorumkit.addresses import WILDCARDS, address_list, is_srv_name
 from quorumkit.secret import read_secret
+from rumor.wire import KEY_BYTES
 
 RAFT = evolve(quorum.Config.lan(), commit_delay=0.0)
 """Followers learn of each commit at once, because many clients wait there for changes."""
@@ -39,6 +40,7 @@ DEFAULT_CLUSTER = "default"
 """Unrelated clusters may have this name, so it does not prove that two agents belong together."""
 
 DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
+"""The name of a data centre, which is also a label in DNS."""
 
 POOL_BYTES_MAX = 60
 """Length of the names of cluster and data centre together; each gossip packet contains them."""
@@ -147,7 +149,7 @@ def _check_key(_self: AgentConfig, attribute: Attribute[Any], value: str | None)
         size = len(base64.b64decode(value, validate=True))
     except (TypeError, ValueError):
         size = 0
-    if size not in rumor.KEY_BYTES:
+    if size not in KEY_BYTES:
         raise ConfigError(f"{attribute.name} must be 32 random bytes as base64 (or 16, or 24)")
 
 

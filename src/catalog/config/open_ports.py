@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-from catalog.config import UNIX
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig, is_loopback
 from catalog.errors import ConfigError
@@ -47,5 +46,5 @@ def agent_warnings(config: AgentConfig) -> Iterator[str]:
 
 def if_reachable(setting: str, bind: str | None, risk: str) -> Iterator[str]:
     """Yield a warning about a risk if other machines can reach the address of a setting."""
-    if bind and not bind.startswith(UNIX) and not is_loopback(parse_address(bind)[0]):
+    if bind and not is_loopback(parse_address(bind)[0]):
         yield f"{setting} {bind} is reachable from other machines, and {risk}"

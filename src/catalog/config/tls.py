@@ -37,6 +37,7 @@ from quorumkit.certificates import (
 from quorumkit.streams import TlsStream
 
 ROLE_NAME = re.compile(r"(server|client|user)\.([\w-]+)\.catalog")
+"""Matches the results of `role_name`; its groups are the role and the data centre."""
 AGENT_ROLES = ("server", "client")
 
 

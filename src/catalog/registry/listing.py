@@ -22,7 +22,7 @@ from catalog.registry.kept import KeptTable
 from quorum.batteries import Table
 
 UNKNOWN_TABLE: Final = "unknown table"
-"""The code of a refusal."""
+"""The registry has no table with this name."""
 
 
 @frozen

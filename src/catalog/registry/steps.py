@@ -357,3 +357,4 @@ Step: TypeAlias = (
     | (RegisterNode | DeregisterNode | RegisterService | DeregisterService)
     | (RegisterCheck | DeregisterCheck | ReadNode | ReadService | ReadCheck)
 )
+"""Any step of a transaction."""

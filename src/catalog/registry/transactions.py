@@ -13,12 +13,11 @@ from attrs import define, frozen
 import quorum
 from catalog.callers import Need, needs
 from catalog.errors import CatalogError, PermissionDenied, Refusal, Refused
+from catalog.limits import STEPS_MAX
 from catalog.registry.calls import caller, now, registry
 from catalog.registry.keys.values import KeyValue
 from catalog.registry.steps import Step, Value
 
-STEPS_MAX: Final = 128
-"""The number of steps in a transaction; as in Consul."""
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change
 """The size limit for the keys that one transaction reads.
 

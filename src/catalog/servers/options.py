@@ -8,10 +8,7 @@ from typing import Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.limits import check_index, check_interval, seconds
-
-WAIT_SECONDS_MAX: Final = 600.0
-"""The longest time for which a read may wait for a change, as in Consul."""
+from catalog.limits import WAIT_SECONDS_MAX, check_index, check_interval, seconds
 
 
 class Consistency(enum.Enum):

@@ -31,6 +31,7 @@ from catalog.port.network import Network
 from catalog.wan.view import WanMember, WanView
 from quorumkit.addresses import Address, parse_address
 from quorumkit.outage import Outage
+from rumor.wire import members_in_snapshot
 
 BRIDGE_SECONDS: Final = 60.0
 """Interval of the comparisons between the pools; changes cause further ones."""
@@ -62,7 +63,7 @@ def _remembered(snapshot: Path | None) -> dict[str, WanMember]:
     """Return the members from before a restart by name, as failed ones."""
     found = {}
     with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
-        members = rumor.snapshot.read(snapshot.read_bytes()).members if snapshot else {}
+        members = members_in_snapshot(snapshot.read_bytes()) if snapshot else {}
         for name, address in members.items():
             found[name] = WanMember(name, split(name)[1], address, MemberHealth.FAILED, None)
     return found

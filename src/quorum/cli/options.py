@@ -12,7 +12,7 @@ from quorum.errors import ConfigError
 from quorum.net.tls import BaseTls, Tls, choose_tls
 from quorum.remote.client import TIMEOUT, Client, connect
 from quorum.settings import PREFIX, TABLES
-from quorumkit.settings import make, read
+from quorumkit.settings import from_table, read
 
 
 def add_servers(parser: ArgumentParser) -> None:
@@ -63,7 +63,7 @@ def tls_of(options: Namespace) -> BaseTls | None:
     found, _ = read(None, PREFIX, tables=TABLES, error=ConfigError)
     if "tls" not in found:
         return choose_tls(None, None, None)
-    tls: Tls = make(Tls, found["tls"], f"{PREFIX}TLS_...", error=ConfigError)
+    tls: Tls = from_table(Tls, found["tls"], f"{PREFIX}TLS_...", error=ConfigError)
     return tls
 
 

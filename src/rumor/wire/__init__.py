@@ -1,4 +1,4 @@
-"""Gossip datagrams as bytes: fields, codec and encryption."""
+"""Gossip as bytes: the codec of datagrams, the limits of its formats, and the snapshot file."""
 
 from quorumkit.lazy import lazy_names
 

@@ -1,4 +1,9 @@
+from rumor.config import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
+from rumor.keyring import KEY_BYTES as KEY_BYTES
+from rumor.keyring import KEYS_MAX as KEYS_MAX
+from rumor.snapshot import members_in_snapshot as members_in_snapshot
 from rumor.wire.codec import LENGTH_BYTES as LENGTH_BYTES
+from rumor.wire.codec import MAGIC as MAGIC
 from rumor.wire.codec import STREAM_BYTES_MAX as STREAM_BYTES_MAX
 from rumor.wire.codec import Wire as Wire
 from rumor.wire.codec import decode_meta as decode_meta

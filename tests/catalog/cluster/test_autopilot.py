@@ -14,8 +14,8 @@ from catalog.cluster.autopilot import (
     decide,
     without,
 )
-from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
+from catalog.limits import SERVERS_MAX
 from quorum import Members
 
 RULES = AutopilotConfig()

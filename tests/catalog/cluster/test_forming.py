@@ -12,7 +12,7 @@ from attrs import Factory, define, evolve
 import quorum
 import rumor
 from catalog import BaseRegistry
-from catalog.config import SERVERS_MAX
+from catalog.limits import SERVERS_MAX
 from catalog.operator import AgentStatus, Membership, Operator
 from catalog.testing import open_cluster
 from quorum.batteries import Table

@@ -18,7 +18,6 @@ from catalog import (
     BaseRegistry,
     Caller,
     ConfigError,
-    Gauge,
     PermissionDenied,
     ProtocolError,
     Registry,
@@ -26,6 +25,7 @@ from catalog import (
     offered,
     open_catalog,
 )
+from catalog.lowlevel import Gauge
 from catalog.operator import AgentControl
 from catalog.testing import open_cluster
 from tests.catalog.jobs import Jobs

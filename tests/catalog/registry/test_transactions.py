@@ -7,8 +7,8 @@ from copy import deepcopy
 import pytest
 
 from catalog.errors import Refusal
+from catalog.limits import VALUE_BYTES_MAX
 from catalog.registry.keys.part import LOCK_DELAYED, NOT_HOLDER, UNKNOWN_KEY, Keys
-from catalog.registry.keys.values import VALUE_BYTES_MAX
 from catalog.registry.services.checks import Status
 from catalog.registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE, UNKNOWN_SERVICE
 from catalog.registry.services.values import CheckState, Node, Service

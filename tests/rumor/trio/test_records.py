@@ -7,7 +7,8 @@ from functools import partial
 import pytest
 import trio
 
-from rumor import RECORDS_BYTES_MAX, RecordChanged, RecordsTooLarge, open_agent
+from rumor import RecordChanged, RecordsTooLarge, open_agent
+from rumor.config import RECORDS_BYTES_MAX
 from rumor.testing import MemoryNetwork
 
 

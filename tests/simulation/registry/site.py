@@ -19,10 +19,11 @@ import catalog
 import quorum
 import quorum.storage
 import rumor
-from catalog import AgentConfig, BaseRegistry, RunningNode
+from catalog import AgentConfig, BaseRegistry
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.wan_names import wan_name
+from catalog.lowlevel import RunningNode
 from catalog.node.compose import compose
 from catalog.node.local.registrar import Registrar
 from catalog.port.connections import Connections

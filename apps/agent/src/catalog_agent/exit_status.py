@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorumkit.system import describe_errno
+from quorumkit import describe_errno
 
 DONE, FAILED, USAGE, NO_START, NO_AGENT, TAKEN, LOST, ONLY_HERE = range(8)
 NOT_STARTABLE, NO_PROGRAM = 126, 127

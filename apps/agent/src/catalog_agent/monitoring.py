@@ -10,11 +10,10 @@ import trio
 from attrs import evolve
 from cattrs import Converter
 
-from catalog import Catalog
-from catalog.errors import CatalogError, ProtocolError
+from catalog import Catalog, CatalogError, ProtocolError
 from catalog.operator import Operator, ServerHealth
 from catalog_agent.features.history import OverviewReport, Overviews, poll_overview
-from quorumkit.addresses import format_address
+from quorumkit import format_address
 
 HEALTH_SECONDS_MAX: Final = 0.25
 """A leader that takes longer may have failed, and the overview must not wait for the next one."""

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 
 from attrs import Factory, define
 
 import rumor
-from catalog import Agent, AgentConfig, Registry, RunningNode, open_catalog
-from catalog.agent import LeaderWork
-from catalog.node.control import Reloader
+from catalog import Agent, AgentConfig, Registry, open_catalog
+from catalog.lowlevel import RunningNode
 from catalog_agent.features.events import UserEvents
 from catalog_agent.features.history import History, Overviews
 from catalog_agent.features.history.leader import record_leaders
@@ -33,9 +32,9 @@ async def open_agent(
     config: AgentConfig,
     registry: AgentRegistry | None = None,
     *,
-    on_leader: Iterable[LeaderWork] = (),
+    on_leader: Iterable[Callable[[Agent], object]] = (),
     discover: rumor.Discovery | None = None,
-    reload: Reloader | None = None,
+    reload: Callable[[], Awaitable[tuple[str, ...]]] | None = None,
 ) -> AsyncIterator[Agent]:
     """Run `catalog.open_catalog` with an `AgentRegistry`, and `equip` the agent."""
     registry = AgentRegistry() if registry is None else registry

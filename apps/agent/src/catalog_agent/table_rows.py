@@ -12,7 +12,7 @@ import cbor2
 import trio
 
 from catalog import BaseCatalog
-from catalog.registry.listing import TableListing
+from catalog.parts import TableListing
 
 
 async def watch_rows(

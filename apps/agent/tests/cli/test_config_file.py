@@ -8,14 +8,14 @@ import pytest
 from attrs import evolve
 
 import rumor
-from catalog.config import JOIN_SECONDS
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.node.local.registrar import Registrar
 from catalog.registry.services.checks import HttpCheck, TtlCheck
 from catalog.registry.services.values import Service
-from catalog_agent.cli.config_file import Settings, load_settings, parse_settings
+from catalog_agent.addresses import DEFAULT_AGENT
+from catalog_agent.cli.config_file import JOIN_SECONDS, Settings, load_settings, parse_settings
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.registry import open_agent
 
@@ -157,3 +157,8 @@ def test_an_invalid_setting_of_a_feature_is_refused_with_the_file():
     """So `catalog validate` and a reload find it."""
     with pytest.raises(ConfigError, match="sync_interval must be a number of seconds above 0"):
         parse_settings('name = "a"\nsync_interval = 0')
+
+
+def test_commands_look_for_an_agent_where_it_listens_by_default():
+    """The command has this address as a constant, so that it need not load an agent's settings."""
+    assert DEFAULT_AGENT == parse_settings("").config.bind

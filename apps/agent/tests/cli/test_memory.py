@@ -8,7 +8,7 @@ import platform
 import trio
 
 from catalog_agent.cli import memory
-from quorumkit.system import trim_memory
+from catalog_agent.system import trim_memory
 
 
 async def test_free_memory_is_returned_periodically(monkeypatch, autojump_clock):

@@ -29,8 +29,8 @@ from catalog_agent.features.queries import (
     QueryService,
 )
 from catalog_agent.registry import open_agent
+from catalog_agent.system import IP_PKTINFO
 from quorum import Config
-from quorumkit.system import IP_PKTINFO
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 
 from apps.agent.tests.simulation.users import AgentWorkload
-from catalog import RunningNode
+from catalog.lowlevel import RunningNode
 from catalog_agent.features.queries import failover
 from tests.sabotage.__main__ import main
 from tests.sabotage.registry_runs import RegistryRuns

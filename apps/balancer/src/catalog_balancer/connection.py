@@ -19,12 +19,16 @@ import trio
 
 import catalog
 from catalog_balancer.log import log_event
-from quorumkit.addresses import address_list, parse_address
-from quorumkit.backoff import pauses
-from quorumkit.errors import first_error
-from quorumkit.nursery import background_tasks
-from quorumkit.outage import Outage
-from quorumkit.system import explain_failed_start, require_real_threads
+from quorumkit import (
+    Outage,
+    address_list,
+    background_tasks,
+    explain_failed_start,
+    first_error,
+    parse_address,
+    pauses,
+    require_real_threads,
+)
 
 DEFAULT_AGENT: Final = "127.0.0.1:8300"
 """The address of an agent whose settings name no other."""

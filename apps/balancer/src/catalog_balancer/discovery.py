@@ -23,9 +23,7 @@ from catalog_balancer.balancer import DRAINING, Balancer
 from catalog_balancer.connection import AgentAccess, Background, keep_trying
 from catalog_balancer.pool import BalancerConfig, Endpoint
 from catalog_balancer.user_follow import UserFollow
-from quorumkit.addresses import parse_address
-from quorumkit.nursery import background_tasks
-from quorumkit.wakeup import Wakeup
+from quorumkit import background_tasks, parse_address
 
 SERVICES_MAX: Final = 1024
 """The services that one `Balancers` follows. A further one replaces the least recently used."""
@@ -171,7 +169,7 @@ class _Following:
         """Those that are not followed any more, for as long as the program refers to them."""
         self._access, self._follow = access, follow
         self._lock = threading.Lock()
-        self._added = Wakeup()
+        self._added = trio.lowlevel.ParkingLot()
         self._tasks: dict[_Target, trio.CancelScope] = {}
         """Cancels the task of each service; only the background thread uses this."""
         self._background: Background | None = None
@@ -188,7 +186,7 @@ class _Following:
                 if self._background is None:
                     connected = partial(self._access.keep_connected, self._run, self._report)
                     self._background = Background("catalog balancers", connected)
-                self._background.call_soon(self._added.wake)
+                self._background.call_soon(self._added.unpark)
             return self.balancers[target]
 
     def stop(self) -> None:
@@ -210,7 +208,7 @@ class _Following:
     def _end_task(self, target: _Target) -> None:
         if (scope := self._tasks.pop(target, None)) is not None:
             scope.cancel()
-        self._added.wake()  # it may have been added again meanwhile
+        self._added.unpark()  # it may have been added again meanwhile
 
     def _release_idle(self) -> None:
         """Release unused names without instances. Other lists are kept for an outage."""
@@ -234,7 +232,7 @@ class _Following:
                         tasks[target] = trio.CancelScope()
                         nursery.start_soon(follow, balancer, tasks[target])
                 with trio.move_on_after(IDLE_SECONDS):
-                    await self._added.wait()
+                    await self._added.park()
 
     def _report(self, error: str) -> None:
         for balancer in self.balancers.values():

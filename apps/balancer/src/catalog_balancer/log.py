@@ -4,6 +4,6 @@ import logging
 from functools import partial
 from typing import Final
 
-from quorumkit import event_log
+import quorumkit
 
-log_event: Final = partial(event_log.log_event, logging.getLogger("catalog"))
+log_event: Final = partial(quorumkit.log_event, logging.getLogger("catalog"))

@@ -29,7 +29,7 @@ from attrs.validators import ge, gt, in_, instance_of, optional
 
 from catalog import CatalogError
 from catalog_balancer.outliers import Failure, Health, OutlierDetector
-from quorumkit.addresses import format_address
+from quorumkit import format_address
 
 LATENCY_WEIGHT: Final = 0.3
 """The least share of a new sample in an instance's average latency; after a pause it is more."""

@@ -11,10 +11,17 @@ import trio
 
 import catalog
 from catalog_balancer.balancer import Balancer
-from quorumkit.bridge.from_asyncio import AsyncioCallers
-from quorumkit.bridge.from_threads import ThreadCallers
-from quorumkit.bridge.portal import Ended, Portal, with_portal
-from quorumkit.bridge.user_functions import TaskCancelled, UserLoop, in_thread, is_async
+from quorumkit import (
+    AsyncioCallers,
+    Ended,
+    Portal,
+    TaskCancelled,
+    ThreadCallers,
+    UserLoop,
+    in_thread,
+    is_async,
+    with_portal,
+)
 
 LOOP_END_SECONDS: Final = 1.0
 """The pause after asyncio has cancelled the function. The program usually ends meanwhile."""

@@ -17,8 +17,7 @@ from quorum import ConfigError, QuorumError, open_replica
 from quorum.batteries import Leases
 from quorum.settings import Settings
 from quorum_patroni.settings import server_settings
-from quorumkit.nursery import background_tasks
-from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
+from quorumkit import RELOAD_SIGNALS, STOP_SIGNALS, background_tasks
 
 MODULE = '''"""Written by `python -m quorum_patroni install`. Delete this file to uninstall."""
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from catalog import ConfigError
 from quorum.config import Config
-from quorum.errors import ConfigError
 from quorum.net.tls import Tls
 from quorum.settings import Settings
-from quorumkit.settings import make
+from quorumkit import from_table
 
 RAFT: Final = {
     "heartbeat": 0.25,
@@ -31,16 +31,16 @@ def server_settings(section: Mapping[str, Any]) -> Settings:
     found.setdefault("cluster", section.get("scope"))
     raft = found.get("raft") or {}
     raft = RAFT | raft if isinstance(raft, dict) else raft
-    found["raft"] = make(Config, raft, "quorum.raft", error=ConfigError)
+    found["raft"] = from_table(Config, raft, "quorum.raft", error=ConfigError)
     found["tls"] = tls_settings(section)
-    settings: Settings = make(Settings, found, "the section quorum", error=ConfigError)
+    settings: Settings = from_table(Settings, found, "the section quorum", error=ConfigError)
     return settings
 
 
 def tls_settings(section: Mapping[str, Any]) -> Tls | None:
     """Return the certificate files if there are any, or raise `ConfigError`."""
     tls = section.get("tls")
-    return None if tls is None else make(Tls, tls, "quorum.tls", error=ConfigError)
+    return None if tls is None else from_table(Tls, tls, "quorum.tls", error=ConfigError)
 
 
 def server_addresses(section: Mapping[str, Any]) -> list[str]:

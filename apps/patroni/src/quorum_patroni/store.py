@@ -15,9 +15,7 @@ from quorum import Indeterminate, QuorumError, Replica, Server, open_replica
 from quorum.batteries import Change, Changes, ChangesLost, Leases
 from quorum.facades import make_error
 from quorum_patroni.settings import server_addresses, server_settings, tls_settings
-from quorumkit.bridge.callers import Facade
-from quorumkit.bridge.from_threads import ThreadCallers, open_facade
-from quorumkit.nursery import background_tasks
+from quorumkit import Facade, ThreadCallers, background_tasks, open_facade
 
 T = TypeVar("T")
 

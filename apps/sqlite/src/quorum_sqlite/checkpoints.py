@@ -29,8 +29,7 @@ from quorum_sqlite.frames import DAMAGED, FrameFile, Frames, Saved
 from quorum_sqlite.pages import PageFile, packed_checksum
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
 from quorum_sqlite.snapshots import read_header, split
-from quorumkit.durable_files import write_durably
-from quorumkit.system import sync_directory
+from quorumkit import sync_directory, write_durably
 
 MAGIC: Final = b"quorum.sqlite.checkpoint/2\n"
 """The beginning of `checkpoint`. Until 0.5, that began like a snapshot."""

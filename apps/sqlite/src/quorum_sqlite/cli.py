@@ -33,8 +33,7 @@ from quorum.settings import Settings, load_settings
 from quorum_sqlite.names import declare
 from quorum_sqlite.ordinary_files import export_file, import_file
 from quorum_sqlite.server import LeaseClock, open_database
-from quorumkit.addresses import parse_address
-from quorumkit.progress import show_progress
+from quorumkit import parse_address, show_progress
 
 STARTUP: Final = Path(__file__).with_name("startup")
 """Has the files that load the extension into Python and into SQLite's shell."""

@@ -20,7 +20,7 @@ from weakref import finalize
 from zlib import crc32
 
 from quorum_sqlite.protocol import PAGE
-from quorumkit.system import sync_file
+from quorumkit import sync_file
 
 DAMAGED: Final = b"\xff" * 16 + b"This page is damaged".ljust(PAGE - 16)
 """Stands for a page whose content this server has lost. No page of SQLite begins like this."""

@@ -12,7 +12,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from quorumkit.durable_files import write_durably
+from quorumkit import write_durably
 
 POINTER_SUFFIX: Final = "-quorum"
 

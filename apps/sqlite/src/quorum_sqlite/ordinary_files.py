@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from quorum_sqlite.protocol import PAGE
-from quorumkit.progress import note_progress
+from quorumkit import note_progress
 
 TIMEOUT: Final = 30.0
 """Seconds to wait for a majority, and for other writers."""

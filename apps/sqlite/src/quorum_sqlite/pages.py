@@ -14,7 +14,7 @@ from zlib import crc32
 
 from quorum_sqlite.frames import DAMAGED, Frames, PageMap, checksum, write_records
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
-from quorumkit.system import sync_file
+from quorumkit import sync_file
 
 ZEROS: Final = bytes(PAGE)
 

@@ -24,9 +24,13 @@ from quorum import QuorumError
 from quorum.monitoring import serve_monitoring
 from quorum.settings import load_settings
 from quorum_sqlite.server import LeaseClock, open_database
-from quorumkit.addresses import parse_address
-from quorumkit.nursery import background_tasks
-from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, switch_threads_often
+from quorumkit import (
+    RELOAD_SIGNALS,
+    STOP_SIGNALS,
+    background_tasks,
+    parse_address,
+    switch_threads_often,
+)
 
 PARENT_POLL_SECONDS: Final = 0.25
 """The socket does not show the parent's end while a fork of that process lives."""

@@ -21,7 +21,7 @@ from zlib import crc32
 
 import cbor2
 
-from quorumkit.system import sync_file
+from quorumkit import sync_file
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 

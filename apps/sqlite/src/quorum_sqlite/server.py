@@ -28,8 +28,7 @@ from quorum_sqlite.schedules import PagesAndSchedules
 from quorum_sqlite.session import OpenTransactions, Session
 from quorum_sqlite.shared import SharedPages, lease_time
 from quorum_sqlite.writer import Writer, log
-from quorumkit.nursery import background_tasks
-from quorumkit.system import allow_open_files
+from quorumkit import allow_open_files, background_tasks
 
 CONNECTIONS_MAX = 4096
 """Further connections are refused. A low limit of open files lowers this number."""

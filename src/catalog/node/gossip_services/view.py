@@ -46,6 +46,7 @@ VACANT_MAX: Final = 10_000
 
 SERVICES: Final = ("services", "")
 EVERYTHING: Final = ("everything", "")
+"""The topic of a `GossipView` whose index rises with each change."""
 
 MEMBERSHIP: Final = (rumor.Joined, rumor.Updated, rumor.Failed, rumor.Left)
 

@@ -36,8 +36,9 @@ from quorumkit.deadlines import Deadlines
 NODE = ""
 """The key of the node itself among the services."""
 SERVICE_MAINTENANCE = "_service_maintenance:"
+"""The ID of a service's maintenance check is this and the service's ID, as in Consul."""
 NODE_MAINTENANCE = "_node_maintenance"
-"""IDs of maintenance checks, as in Consul; the first is a prefix."""
+"""The ID of a node's maintenance check, as in Consul."""
 SERVICE_VACATED = "_service_vacated:"
 """The prefix of the check that makes a service critical which no longer has its address."""
 ABSENT_MAX = 1024

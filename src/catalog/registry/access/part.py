@@ -41,6 +41,7 @@ from quorum.batteries import Table
 Named = TypeVar("Named", Policy, AccessRole)
 
 UNKNOWN_ACCESS: Final = "unknown token, policy or role"
+"""The token, policy or role does not exist."""
 IS_BUILT_IN: Final = "built in"
 """The codes of refusals; the second means that a built-in row cannot be changed in this way."""
 

@@ -34,11 +34,13 @@ from quorum.batteries import Table
 
 # The codes of refusals.
 UNKNOWN_KEY: Final = "unknown key"
+"""The key does not exist."""
 LOCKED: Final = "locked"
 """Another session holds the key."""
 LOCK_DELAYED: Final = "lock delayed"
 """The lock-delay of the last holder's session is not over."""
 NOT_HOLDER: Final = "not the holder"
+"""The session does not hold the key."""
 
 TOMBSTONES_MAX: Final = 4096  # part of the replicated behaviour: it must not change
 """More tombstones would mean fewer answers without news, and slower lists."""

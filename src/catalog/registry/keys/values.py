@@ -8,10 +8,9 @@ from __future__ import annotations
 from attrs import frozen
 
 from catalog.callers import Caller
+from catalog.limits import VALUE_BYTES_MAX
 
 KEY_CHARS_MAX = 1024
-VALUE_BYTES_MAX = 512 * 1024
-"""Size of a key's value; as in Consul."""
 
 
 def check_key(key: object) -> None:

@@ -45,6 +45,7 @@ class Status(enum.Enum):
 
 
 SEVERITY = {Status.PASSING: 0, Status.WARNING: 1, Status.CRITICAL: 2}
+"""The rank of each status, for sorting."""
 
 
 def worst(statuses: Iterable[Status]) -> Status:

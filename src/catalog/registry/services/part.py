@@ -44,6 +44,7 @@ from catalog.registry.services.values import (
 from catalog.unchecked import evolve_unchecked
 
 UNKNOWN_NODE: Final = "unknown node"
+"""The node is not in the catalog."""
 UNKNOWN_SERVICE: Final = "unknown service"
 UNKNOWN_CHECK: Final = "unknown check"
 CHECK_TAKEN: Final = "check id taken"

@@ -27,6 +27,7 @@ GRACE_FACTOR: Final = 2.0
 """A session expires after this many TTLs without a renewal, as in Consul: the owner may rely on its
 TTL, and the leader's clock may differ."""
 UNKNOWN_SESSION: Final = "unknown session"
+"""The session does not exist, or has ended."""
 CHECK_CRITICAL: Final = "check critical"
 """The codes of refusals; the second means that a session would depend on a critical check."""
 

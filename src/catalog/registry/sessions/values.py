@@ -15,6 +15,7 @@ from attrs.validators import instance_of
 from catalog.callers import Caller
 from catalog.limits import (
     INTERVAL_SECONDS_MIN,
+    LOCK_DELAY_SECONDS_MAX,
     check_name,
     check_names,
     check_text,
@@ -25,8 +26,6 @@ from catalog.limits import (
 )
 from catalog.registry.services.checks import GOSSIP_CHECK
 
-LOCK_DELAY_SECONDS_MAX = 60.0
-"""The longest lock-delay; as in Consul."""
 SESSION_SECONDS_MAX = 86400.0
 """The longest TTL of a session; as in Consul."""
 check_ttl = duration_range(INTERVAL_SECONDS_MIN, SESSION_SECONDS_MAX, "a day")

@@ -14,8 +14,8 @@ from io import FileIO
 
 from catalog_agent.cli.app import run
 from catalog_agent.exit_status import FAILED, Failure
-from quorumkit.errors import first_error
-from quorumkit.system import use_utf8_streams
+from catalog_agent.system import use_utf8_streams
+from quorumkit import first_error
 
 __all__ = ["main"]
 

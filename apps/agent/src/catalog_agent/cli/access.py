@@ -15,21 +15,20 @@ import trio
 from cyclopts import App, Parameter
 
 import catalog
-from catalog.callers import HIDDEN, Access
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
-from catalog.node.access.server import AccessServer
-from catalog.registry.access.authorizer import permissions_of
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.rules import NAMED, UNNAMED
-from catalog.registry.access.values import (
-    ANONYMOUS,
+from catalog.lowlevel import ANONYMOUS, NAMED, UNNAMED, evolve_unchecked, permissions_of
+from catalog.operator import AccessServer
+from catalog.parts import (
+    HIDDEN,
+    Access,
     AccessRole,
+    AgentToken,
+    AgentTokens,
     Bearer,
     Identity,
     Policy,
     Token,
+    Tokens,
 )
-from catalog.unchecked import evolve_unchecked
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Input, Name, Names, duration

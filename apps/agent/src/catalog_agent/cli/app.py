@@ -11,10 +11,10 @@ from typing import Any, Final
 import trio
 from cyclopts import App, CycloptsError, Group, Parameter
 
-from catalog.errors import CatalogError, NoLeader
+from catalog import CatalogError, NoLeader
 from catalog_agent.cli.lock import with_delimiter
 from catalog_agent.exit_status import DONE, USAGE, Failure, sentence
-from quorumkit.errors import first_error, reason_of
+from quorumkit import first_error, reason_of
 
 COMMANDS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "Run agents": {

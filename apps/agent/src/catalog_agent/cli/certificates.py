@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from catalog.config.tls import role_name
+from catalog.lowlevel import role_name
 from catalog_agent.cli.output import say
-from quorumkit.durable_files import write_durably
+from quorumkit import write_durably
 
 CLOCK_SKEW = timedelta(hours=1)
 """A certificate is valid from this long before its creation, for machines with slow clocks."""

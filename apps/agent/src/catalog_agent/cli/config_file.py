@@ -14,23 +14,21 @@ from typing import Any, Final, get_args
 from attrs import NOTHING, Attribute, asdict, field, fields, frozen
 
 import rumor
-from catalog.config import JOIN_SECONDS, UNIX
-from catalog.config.access import AccessConfig
-from catalog.config.addresses import parse_address
-from catalog.config.agent import RAFT, AgentConfig
-from catalog.config.autopilot import AutopilotConfig
-from catalog.errors import ConfigError
-from catalog.registry.services.checks import Check, Status
-from catalog.registry.services.values import Service, ServiceAddress, Weights
+from catalog import AccessConfig, AgentConfig, AutopilotConfig, ConfigError, Service, Status
+from catalog.lowlevel import parse_address
+from catalog.parts import Check, ServiceAddress, Weights
+from catalog_agent.addresses import UNIX
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.http.settings import HttpSettings
 
+JOIN_SECONDS: Final = 30.0
+"""Time for which `catalog agent` tries to join, unless a flag or its file sets another one."""
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 CHECKS: Final = {kind.KIND: kind for kind in get_args(Check)}
 TABLES: Final[Mapping[str, Any]] = {
     "acl": AccessConfig(),
     "autopilot": AutopilotConfig(),
-    "raft": RAFT,
+    "raft": fields(AgentConfig).raft.default,
     "gossip": rumor.Config(),
     "gossip_wan": rumor.Config.wan(),
     "dns_settings": DnsSettings(),

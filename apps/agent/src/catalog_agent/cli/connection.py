@@ -19,13 +19,12 @@ from attrs import evolve, frozen
 from cyclopts import Parameter
 
 import catalog
-from catalog.cluster.status import AgentStatus
-from catalog.config import DEFAULT_AGENT
+from catalog.operator import AgentStatus
+from catalog_agent.addresses import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
-from quorumkit.addresses import address_list
-from quorumkit.errors import first_error
+from quorumkit import address_list, first_error
 
 AGENT_VARIABLE: Final = "CATALOG_AGENT"
 CONFIG_VARIABLE: Final = "CATALOG_CONFIG"

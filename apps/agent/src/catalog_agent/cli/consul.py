@@ -19,13 +19,20 @@ import httpx
 from attrs import frozen
 
 from catalog import Catalog
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token
-from catalog.registry.keys.values import check_write
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import NodeView
-from catalog.registry.steps import RegisterCheck, RegisterNode, RegisterService, Step
-from catalog.unchecked import evolve_unchecked
+from catalog.lowlevel import BUILT_IN, evolve_unchecked
+from catalog.parts import (
+    AccessRole,
+    NodeView,
+    Policy,
+    PutKey,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+    Services,
+    Step,
+    Token,
+    Tokens,
+)
 from catalog_agent.exit_status import USAGE, Failure, sentence
 from catalog_agent.features.queries import Queries
 from catalog_agent.http.acl_json import identities_of, links_of, seconds_of
@@ -38,6 +45,8 @@ Json: TypeAlias = dict[str, Any]
 ITEMS_MAX: Final = 64
 """Items that are read and copied together; the size of a transaction in Consul."""
 TIMEOUT_SECONDS: Final = 60.0
+MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
+"""The ID of Consul's policy global-management."""
 CONFIG_KINDS: Final = (
     "proxy-defaults",
     "service-defaults",
@@ -228,7 +237,7 @@ class Consul:
             self.present["keys"].remove(row["Key"])
             return None
         key, value, flags = row["Key"], b64decode(row["Value"] or ""), row["Flags"]
-        check_write(key, value, flags)
+        PutKey(key, value, flags=flags)  # it refuses what the servers would refuse
         if row.get("Session"):
             self.omit("locks", key, "the key is copied without its holder")
 

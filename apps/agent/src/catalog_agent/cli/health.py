@@ -8,14 +8,13 @@ import attrs
 import trio
 
 import catalog
-from catalog.config import SERVERS_MAX
-from catalog.members import Role
-from catalog.operator import AgentStatus, HealthReport, Operator, ServerHealth
+from catalog.limits import SERVERS_MAX
+from catalog.operator import AgentStatus, HealthReport, Operator, Role, ServerHealth
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, yes_or_no
 from catalog_agent.cli.parameters import Index, Seconds, Stale
 from catalog_agent.exit_status import USAGE, Failure, sentence
-from quorumkit.errors import first_error
+from quorumkit import first_error
 
 PAUSE_SECONDS = 0.5
 """Time between two attempts with `--wait`."""

@@ -18,19 +18,17 @@ from attrs import Factory, define
 from cyclopts import Parameter
 
 import catalog
-from catalog.errors import AccessDisabled, Refusal
+from catalog import AccessDisabled, Refusal
+from catalog.lowlevel import BUILT_IN
 from catalog.operator import AgentStatus
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import BUILT_IN
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import NodeView
+from catalog.parts import NodeView, Services, Tokens
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.consul import Consul, Item, open_consul
 from catalog_agent.cli.output import Table
 from catalog_agent.exit_status import DONE, FAILED, ONLY_HERE, Failure, sentence
 from catalog_agent.features.queries import Queries
 from catalog_agent.registry import AgentRegistry
-from quorumkit.errors import first_error
+from quorumkit import first_error
 
 PROGRESS_SECONDS: Final = 2.0
 

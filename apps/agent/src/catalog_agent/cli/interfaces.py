@@ -9,9 +9,9 @@ from functools import partial
 import trio
 
 import catalog
-from catalog.config.access import AccessConfig
-from catalog.config.open_ports import if_reachable
-from catalog.errors import StartError
+from catalog import AccessConfig, StartError
+from catalog.lowlevel import if_reachable
+from catalog_agent.addresses import UNIX
 from catalog_agent.cli.config_file import Settings
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.token import for_dns
@@ -19,8 +19,7 @@ from catalog_agent.exit_status import NO_START, Failure, sentence
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.http.server import serve_http
-from quorumkit.addresses import format_address
-from quorumkit.certificates import Certificates
+from quorumkit import Certificates, format_address
 
 log = logging.getLogger("catalog")
 
@@ -93,6 +92,8 @@ async def _start_dns(
 
 def _http_warnings(acl: AccessConfig, bind: str | None, *, tls: bool) -> Iterator[str]:
     """Yield the warnings about an HTTP or HTTPS port that requires no client certificates."""
+    if bind and bind.startswith(UNIX):
+        return
     name = "https" if tls else "http"
     if remedy := _to_require_tokens(acl):
         other = "set tls_client_ca in [http_settings]" if tls else "listen on 127.0.0.1"

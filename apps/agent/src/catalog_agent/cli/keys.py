@@ -11,15 +11,15 @@ from typing import Any
 from cyclopts import App
 
 import catalog
-from catalog.registry.keys.part import Keys
-from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue, check_write
-from catalog.registry.steps import PutKey
+from catalog import KeyValue
+from catalog.limits import VALUE_BYTES_MAX
+from catalog.parts import Keys, PutKey
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json
 from catalog_agent.cli.parameters import Index, Input, Name, Stale, at_most_one, consistency
 from catalog_agent.exit_status import USAGE, Failure
-from quorumkit.errors import reason_of
+from quorumkit import reason_of
 
 IMPORT_KEYS_MAX = 64
 """Keys that are imported in one transaction."""
@@ -110,7 +110,7 @@ async def put(
     """
     at_most_one(cas=cas, acquire=acquire, release=release)
     content = _content(value, base64=base64)
-    check_write(key, content, flags, cas)
+    PutKey(key, content, flags=flags, cas=cas)  # it refuses what the servers would refuse
     async with via.connect() as client:
         if acquire:
             index = (await client.do(Keys.acquire, key, content, acquire, flags)).modify_index

@@ -32,8 +32,7 @@ from catalog_agent.exit_status import (
     USAGE,
     Failure,
 )
-from quorumkit.errors import first_error
-from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group
+from quorumkit import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group, first_error
 
 END_SECONDS: Final = 5.0
 """The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from quorumkit.system import trim_memory
+from catalog_agent.system import trim_memory
 
 PAUSE_SECONDS: Final = 10.0
 YOUNG_OBJECTS_MAX: Final = 10_000

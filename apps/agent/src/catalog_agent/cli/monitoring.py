@@ -12,18 +12,17 @@ from typing import Any, Final
 import trio
 
 import catalog
-from catalog.limits import CONTROL
 from catalog.operator import AgentStatus, Operator
-from catalog.registry.listing import TableListing
+from catalog.parts import TableListing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
-from catalog_agent.cli.output import Table, say, say_coloured, table
+from catalog_agent.cli.output import CONTROL, Table, say, say_coloured, table
 from catalog_agent.cli.parameters import Count, Stale, consistency
 from catalog_agent.cli.tables import summary
 from catalog_agent.exit_status import Failure
 from catalog_agent.features.history import History, HistoryKind, Overviews
 from catalog_agent.monitoring import describe_overview, load_overview, parse_time, to_json
 from catalog_agent.registry import AgentRegistry
-from quorumkit.errors import reason_of
+from quorumkit import reason_of
 
 PAUSE_SECONDS: Final = 0.25
 WAIT_SECONDS: Final = 2.0

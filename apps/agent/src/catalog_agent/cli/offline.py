@@ -9,8 +9,8 @@ from typing import Literal
 
 from cyclopts import App
 
-from catalog.config.agent import DATACENTER
-from catalog.config.tls import ROLE_NAME, Trust
+from catalog import Trust
+from catalog.lowlevel import DATACENTER, ROLE_NAME
 from catalog_agent.cli import certificates
 from catalog_agent.cli.app import build_app, version_line
 from catalog_agent.cli.config_file import load_settings

@@ -6,6 +6,7 @@ Tables have colours if the output is a terminal (see `NO_COLOR` and `TERM`).
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
@@ -15,6 +16,8 @@ from rich.console import Console
 from rich.text import Text
 
 GAP = "  "
+CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+"""Characters that could control the terminal, or that UTF-8 cannot encode."""
 STYLES: Mapping[str, str] = {
     "alive": "green",
     "passing": "green",

@@ -11,9 +11,9 @@ from typing import Annotated, TypeAlias
 from cyclopts import Parameter, Token
 
 import catalog
-from catalog.config import UNIX
+from catalog_agent.addresses import UNIX
 from catalog_agent.exit_status import USAGE, Failure
-from quorumkit.addresses import address_list, is_srv_name, parse_address
+from quorumkit import address_list, is_srv_name, parse_address
 
 
 def _one(parse: Callable[[str], object], metavar: str) -> Parameter:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from catalog.members import Member
-from catalog.registry.keys.values import KeyChange, KeyValue
-from catalog.registry.services.values import Change, CheckState, Instance, NodeCheck, NodeView
-from catalog.registry.sessions.values import SessionRecord
+from catalog import Change, Instance, KeyValue, Member
+from catalog.parts import CheckState, KeyChange, NodeCheck, NodeView, SessionRecord
 from catalog_agent.features.events import Event
 
 

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from math import isfinite
 
-from catalog.members import MemberHealth
-from catalog.operator import AgentStatus, Wan
-from catalog.registry.coordinates import Coordinate, Coordinates
-from catalog.registry.services.checks import Status, worst
-from catalog.registry.services.values import CheckState, Instance, NodeView
+from catalog import Instance, Status
+from catalog.operator import AgentStatus, MemberHealth, Wan
+from catalog.parts import CheckState, Coordinate, Coordinates, NodeView, worst
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table, yes_or_no

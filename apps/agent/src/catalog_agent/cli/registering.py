@@ -8,9 +8,8 @@ from typing import Literal
 from cyclopts import App
 
 import catalog
-from catalog.node.local.registrar import Registrar
-from catalog.registry.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
-from catalog.registry.services.values import Service
+from catalog import HttpCheck, Service, TcpCheck, TtlCheck
+from catalog.parts import Check, Registrar
 from catalog_agent.cli.config_file import load_services
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table

@@ -9,9 +9,9 @@ import trio
 from attrs import evolve
 
 import catalog
-from catalog.errors import CatalogError, NotRegistered
+from catalog import CatalogError, NotRegistered
 from catalog_agent.cli.config_file import RELOADED, Settings
-from quorumkit.errors import reason_of
+from quorumkit import reason_of
 
 log = logging.getLogger("catalog")
 

@@ -13,9 +13,9 @@ from attrs import define, evolve, field, fields, frozen
 from cyclopts import Parameter
 
 import catalog
-from catalog.config import DEFAULT_AGENT, JOIN_SECONDS
+from catalog_agent.addresses import DEFAULT_AGENT
 from catalog_agent.cli.app import version_line
-from catalog_agent.cli.config_file import Settings, load_settings
+from catalog_agent.cli.config_file import JOIN_SECONDS, Settings, load_settings
 from catalog_agent.cli.interfaces import start_interfaces
 from catalog_agent.cli.logs import start_logging
 from catalog_agent.cli.memory import keep_trimming, tune_collector
@@ -40,11 +40,15 @@ from catalog_agent.exit_status import (
 )
 from catalog_agent.registry import open_agent
 from quorum.errors import QuorumError
-from quorumkit.addresses import parse_address
-from quorumkit.collector import short_collections
-from quorumkit.errors import first_error
-from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, switch_threads_often
-from rumor.errors import RumorError
+from quorumkit import (
+    RELOAD_SIGNALS,
+    STOP_SIGNALS,
+    first_error,
+    parse_address,
+    short_collections,
+    switch_threads_often,
+)
+from rumor import RumorError
 
 DEV_HTTP = "127.0.0.1:8500"
 LEAVE_SECONDS = 10.0

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from cyclopts import App
 
-from catalog.cluster.status import AgentStatus
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import Behaviour, SessionRecord
+from catalog.operator import AgentStatus
+from catalog.parts import Behaviour, SessionRecord, Sessions
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table

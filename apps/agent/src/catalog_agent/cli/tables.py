@@ -15,11 +15,10 @@ from typing import Any, Final
 
 from attrs import asdict
 
-from catalog.errors import CatalogError
-from catalog.limits import CONTROL
-from catalog.registry.listing import TableListing
+from catalog import CatalogError
+from catalog.parts import TableListing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
-from catalog_agent.cli.output import Table, print_json, print_text
+from catalog_agent.cli.output import CONTROL, Table, print_json, print_text
 from catalog_agent.cli.parameters import Count
 from catalog_agent.exit_status import USAGE, Failure
 from catalog_agent.table_rows import read_rows, watch_rows

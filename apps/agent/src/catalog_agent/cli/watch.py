@@ -13,9 +13,8 @@ import trio
 from attrs import frozen
 
 import catalog
-from catalog.node.lookups import Lookups
-from catalog.registry.keys.values import KeyChange
-from catalog.registry.services.values import View
+from catalog import View
+from catalog.parts import KeyChange, Lookups
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text

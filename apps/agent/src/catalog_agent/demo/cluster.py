@@ -14,7 +14,7 @@ from catalog_agent.demo.processes import Child, ChildDied, Supervisor
 from catalog_agent.demo.scene import Scene, ServerState
 from catalog_agent.demo.site import Site, free_address
 from catalog_agent.exit_status import NO_START
-from quorumkit.errors import first_error
+from quorumkit import first_error
 
 LOOK_SECONDS = 0.2
 """The interval for polling each server's state."""

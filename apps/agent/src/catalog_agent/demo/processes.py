@@ -19,8 +19,6 @@ from pathlib import Path
 import trio
 from attrs import define, field
 
-from quorumkit.system import NEW_PROCESS_GROUP
-
 LOOK_SECONDS = 0.05
 """The interval for checking whether a child has exited."""
 LAST_WORDS_CHARS = 300
@@ -121,7 +119,7 @@ class Supervisor:
                 stdout=subprocess.PIPE if piped else errors,
                 stderr=errors,
                 start_new_session=True,
-                creationflags=NEW_PROCESS_GROUP,
+                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # for Windows
             )
         child = Child(name, process, log)
         self.children.append(child)

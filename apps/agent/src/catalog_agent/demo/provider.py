@@ -20,10 +20,9 @@ from typing import Any
 import trio
 
 import catalog
-from catalog.config.addresses import parse_address
-from catalog.registry.services.checks import HttpCheck
-from catalog.registry.services.values import Service
-from quorumkit.addresses import Address, format_address
+from catalog import HttpCheck, Service
+from catalog.lowlevel import parse_address
+from quorumkit import Address, format_address
 
 BODY_BYTES_MAX = 4 << 20
 """Longer texts are refused with 413."""

@@ -20,9 +20,9 @@ from random import Random
 import trio
 from attrs import define, field
 
-from catalog.config.addresses import parse_address
-from quorumkit.addresses import Address, format_address
-from rumor.trio.ports import SocketPort, open_sockets
+from catalog.lowlevel import parse_address
+from quorumkit import Address, format_address
+from rumor import Port, open_sockets
 
 DATAGRAMS_MAX = 10_000
 """The limit on datagrams in transit, over all links; further ones are dropped."""
@@ -67,7 +67,7 @@ class Gate:
     datacenter: str
     callers: str
     """The data centre that connections are taken to come from."""
-    port: SocketPort
+    port: Port
     server: Address
     connections: int = 0
     """The number of open connections to the server."""

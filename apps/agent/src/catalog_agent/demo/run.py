@@ -28,8 +28,7 @@ from catalog_agent.demo.scene import Scene, Summary
 from catalog_agent.demo.story import CLIENTS, Story
 from catalog_agent.demo.wan_story import WanStory
 from catalog_agent.exit_status import DONE, FAILED, Failure, sentence
-from quorumkit.errors import first_error
-from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
+from quorumkit import RELOAD_SIGNALS, STOP_SIGNALS, first_error
 
 REST_SECONDS = 360.0
 """The time limit for the whole demo, excluding the load phase. It suffices for a busy machine."""

@@ -15,13 +15,12 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from quorumkit.addresses import Address
-from quorumkit.listeners import ANY_IPV6
-from quorumkit.system import IP_PKTINFO, open_socket
+from catalog_agent.system import IP_PKTINFO
+from quorumkit import Address, open_socket
 
 log = logging.getLogger("catalog")
 
-ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 - compared with
+WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 - compared with
 INFO_IPV4: Final = struct.Struct("=I4s4s")
 """Interface, local address, and destination."""
 INFO_IPV6: Final = struct.Struct("=16sI")
@@ -54,7 +53,7 @@ class DatagramSocket:
         host, port = address
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         bound = open_socket(family, socket.SOCK_DGRAM)
-        anywhere = host in (ANY_IPV4, ANY_IPV6)
+        anywhere = host in WILDCARDS
         try:
             if anywhere and IP_PKTINFO is None:
                 anywhere = False

@@ -19,14 +19,9 @@ import trio
 from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
-from catalog import Catalog, Consistency, ReadOptions, Unavailable
-from catalog.client.subscriptions import answer_of
-from catalog.members import MemberHealth, Role
-from catalog.node.lookups import Lookups
-from catalog.operator import Wan
-from catalog.registry.services.checks import Status
-from catalog.registry.services.values import GOSSIP, Instance, NodeView
-from catalog.servers.options import STALE
+from catalog import Catalog, Consistency, Instance, ReadOptions, Status, Unavailable
+from catalog.operator import MemberHealth, Role, Wan
+from catalog.parts import Lookups, NodeView
 from catalog_agent.dns.names import (
     AddressName,
     Apex,
@@ -44,6 +39,7 @@ from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.dns.zone import Endpoint, Zone
 from catalog_agent.features.queries import QueryExecution, result_of
 
+STALE: Final = ReadOptions(Consistency.STALE)
 CACHED_SECONDS_MAX: Final = 3 * 86400.0
 """Greatest age of the agent's copy of a service, with `use_cache`."""
 PREPARED_MAX: Final = 256
@@ -143,8 +139,7 @@ class Resolver:
         self._zone = zone
         self._settings = settings
         self._random = random
-        max_age = CACHED_SECONDS_MAX if settings.use_cache else None
-        self._options = ReadOptions(Consistency.STALE, max_age=max_age)
+        self._max_age = CACHED_SECONDS_MAX if settings.use_cache else None
         self._prepared: dict[Hashable, Prepared] = {}
         self._reverse = ReverseIndex(catalog)
         self._others: dict[str, Resolver] = {}
@@ -218,14 +213,14 @@ class Resolver:
         """Find a node; one with gossip instances needs no server, since SRV records point to it."""
         if not self._is_remote:
             with suppress(Unavailable):
-                reply = await self._catalog.call(Lookups.node, name, replication=GOSSIP)
+                reply = await self._catalog.call(Lookups.node, name, replication="gossip")
                 if reply.value is not None:
                     return reply.value
         return (await self._catalog.call(Lookups.node, name, STALE)).value
 
     async def _service(self, name: str, tag: str | None, kind: RdataType) -> Found | None:
-        answer = answer_of(
-            await self._catalog.call(Lookups.lookup, name, self._options, healthy=False)
+        answer = await self._catalog.lookup(
+            name, healthy=False, consistency=Consistency.STALE, max_age=self._max_age
         )
         instances = answer.instances
         if not instances:

@@ -25,11 +25,8 @@ from attrs import evolve, frozen
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
-from catalog import Catalog
-from catalog.config.addresses import parse_address
-from catalog.errors import CatalogError, StartError, Unavailable
-from catalog.port.offers import CALLER_ADDRESS
-from catalog.turns import take_turn
+from catalog import Catalog, CatalogError, StartError, Unavailable
+from catalog.lowlevel import CALLER_ADDRESS, parse_address, take_turn
 from catalog_agent.dns.cache import Cache
 from catalog_agent.dns.datagrams import DatagramSocket, Query
 from catalog_agent.dns.names import (
@@ -56,8 +53,7 @@ from catalog_agent.dns.resolve import Found, Resolver
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.dns.watchdog import Watchdog
 from catalog_agent.dns.zone import Zone
-from quorumkit.addresses import Address, format_address
-from quorumkit.listeners import open_tcp_listeners, plain_host
+from quorumkit import Address, format_address, open_tcp_listeners, plain_host
 
 log = logging.getLogger("catalog")
 

@@ -8,9 +8,9 @@ from typing import Any
 
 from attrs import Attribute, field, frozen
 
-from catalog.config.addresses import parse_address
-from catalog.errors import ConfigError
-from quorumkit.addresses import address_list
+from catalog import ConfigError
+from catalog.lowlevel import parse_address
+from quorumkit import address_list
 
 TTL_SECONDS_MAX = 2**31 - 1
 """RFC 2181, section 8."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from catalog import Agent, Catalog, RunningNode
-from catalog.port.offers import AgentCall
+from catalog import Agent, Catalog
+from catalog.lowlevel import AgentCall, RunningNode
 
 log = logging.getLogger("catalog")
 

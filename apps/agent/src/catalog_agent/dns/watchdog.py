@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from catalog import Catalog, CatalogError
-from catalog.members import Role
-from catalog.node.lookups import Lookups
+from catalog.operator import Role
+from catalog.parts import Lookups
 
 GRACE_SECONDS: Final = 0.1
 """The time that each lookup gets in any case, and the interval of the checks."""

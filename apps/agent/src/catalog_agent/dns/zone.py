@@ -18,7 +18,7 @@ import dns.name
 from attrs import field, frozen
 from dns.rdatatype import RdataType
 
-from catalog.registry.services.limits import is_host_name
+from catalog.lowlevel import is_host_name
 from catalog_agent.dns.records import Record
 
 PRIORITY: Final = 1

@@ -21,12 +21,16 @@ import attrs
 from attrs import Factory, define
 
 import quorum
-from catalog import KeptTable, Refused, RunningNode, RunningServer
-from catalog.registry.calls import announce, now, registry
-from catalog.registry.indexes import ANYTHING, Indexes
-from catalog.registry.keys.part import Keys, Tombstone
-from catalog.registry.timers import Timers
-from catalog.unchecked import evolve_unchecked
+from catalog import KeptTable, Refused
+from catalog.lowlevel import (
+    Indexes,
+    RunningNode,
+    RunningServer,
+    Timers,
+    Tombstone,
+    evolve_unchecked,
+)
+from catalog.parts import Keys, announce, note_change, now, registry
 from quorum.backup import Backup
 from quorum.batteries import Table
 from quorum.errors import MachineTooOld, StorageError
@@ -128,6 +132,7 @@ def _replace(whole: Any, new: Any, shift: float) -> None:
     old = {name: getattr(whole, name) for name in (*names, *KEPT)}
     for name, part in old.items():
         setattr(whole, name, copy(part) if name in KEPT else getattr(new, name))
+    note_change()  # the backup may have no topics
     try:
         announce("restored", shift)
     except Exception:
@@ -159,7 +164,7 @@ def _rebase(part: object, shift: float) -> None:
         for holder, hold in part.holds.scan().items():
             part.timers.start_lease(holder, hold.ttl)
     elif isinstance(part, Indexes):
-        for topic in (*part.changed, ANYTHING):
+        for topic in part.changed:
             part.changed.put(topic, index)
         part.ended = Table()
         part.floors.put("recovery", index)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from catalog import Caller, NoLeader, RunningNode
-from catalog.port.offers import call_of
-from quorumkit.addresses import Address, parse_address
+from catalog import Caller, NoLeader
+from catalog.lowlevel import RunningNode, call_of
+from quorumkit import Address, parse_address
 
 
 class ServerCalls:

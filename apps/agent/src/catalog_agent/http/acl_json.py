@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Final
 
-from catalog.registry.access.values import AccessRole, Identity, Policy, Token
+from catalog.parts import AccessRole, Identity, Policy, Token
 from catalog_agent.http.bodies import Fields
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.to_json import Json

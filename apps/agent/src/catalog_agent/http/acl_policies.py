@@ -10,8 +10,7 @@ import uuid
 
 import trio
 
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import AccessRole, Policy
+from catalog.parts import AccessRole, Policy, Tokens
 from catalog_agent.http.acl_json import (
     TEMPLATES,
     identities_of,

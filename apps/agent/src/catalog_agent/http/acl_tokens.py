@@ -10,13 +10,18 @@ from typing import Final, NoReturn
 from attrs import evolve
 
 from catalog import Refused
-from catalog.callers import HIDDEN, Access
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
-from catalog.node.access.server import AccessServer
-from catalog.registry.access.authorizer import permissions_of
-from catalog.registry.access.part import UNKNOWN_ACCESS, Tokens
-from catalog.registry.access.rules import NAMED, UNNAMED
-from catalog.registry.access.values import ResolvedToken, Token
+from catalog.lowlevel import NAMED, UNNAMED, permissions_of
+from catalog.operator import AccessServer
+from catalog.parts import (
+    HIDDEN,
+    UNKNOWN_ACCESS,
+    Access,
+    AgentToken,
+    AgentTokens,
+    ResolvedToken,
+    Token,
+    Tokens,
+)
 from catalog_agent.http.acl_json import (
     identities_of,
     links_of,

@@ -10,12 +10,10 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from catalog.errors import NotRegistered
+from catalog import NotRegistered, Service, Status
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.node.local.registrar import Registrar
-from catalog.node.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE, LocalCheck
-from catalog.registry.services.checks import Status
-from catalog.registry.services.values import Service
+from catalog.lowlevel import NODE_MAINTENANCE, SERVICE_MAINTENANCE
+from catalog.parts import LocalCheck, Registrar
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError

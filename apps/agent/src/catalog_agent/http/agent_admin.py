@@ -5,11 +5,18 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from catalog.config import PORT, PORT_WAN
-from catalog.config.addresses import parse_address
-from catalog.errors import ConfigError
-from catalog.members import AgentInfo, Member, MemberHealth, Role
-from catalog.operator import AgentControl, AgentStatus, Membership, Wan
+from catalog import ConfigError, Member
+from catalog.lowlevel import parse_address
+from catalog.operator import (
+    AgentControl,
+    AgentInfo,
+    AgentStatus,
+    MemberHealth,
+    Membership,
+    Role,
+    Wan,
+)
+from catalog_agent.addresses import PORT, PORT_WAN
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http.endpoint import HttpRequest, Site
 from catalog_agent.http.errors import HttpError
@@ -17,7 +24,7 @@ from catalog_agent.http.registry import filter_of
 from catalog_agent.http.responses import Response
 from catalog_agent.http.status import leader_address
 from catalog_agent.http.to_json import CONSUL_VERSION
-from quorumkit.addresses import format_address
+from quorumkit import format_address
 
 STATUS: Final = {
     MemberHealth.ALIVE: 1,

@@ -16,9 +16,8 @@ from urllib.parse import parse_qs, quote
 import trio
 from attrs import evolve
 
-from catalog import Catalog
-from catalog.errors import CatalogError, Refused
-from catalog.turns import take_turn
+from catalog import Catalog, CatalogError, Refused
+from catalog.lowlevel import take_turn
 from catalog_agent.http import (
     acl_policies,
     acl_tokens,

@@ -8,20 +8,27 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from catalog import Reply
-from catalog.node.lookups import Lookups
+from catalog import Aborted, Instance, Node, Reply, View
+from catalog.limits import STEPS_MAX
 from catalog.operator import Wan
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Instance, Node, NodeView, View
-from catalog.registry.steps import RegisterCheck, RegisterNode, RegisterService, Step
-from catalog.registry.transactions import Aborted, Transactions, check_steps
-from catalog.servers.options import CURRENT, STALE
+from catalog.parts import (
+    Lookups,
+    NodeView,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+    Services,
+    Step,
+    Transactions,
+)
 from catalog_agent.http import field_names
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_state_of, node_of, service_of
 from catalog_agent.http.registry import (
+    CURRENT,
+    STALE,
     filter_of,
     headers_of,
     near_of,
@@ -63,7 +70,8 @@ async def register(call: HttpRequest) -> Response:
     steps += [
         RegisterCheck(name, check_state_of(one, name), one.text("ServiceID")) for one in checks
     ]
-    check_steps(steps)
+    if len(steps) > STEPS_MAX:
+        raise HttpError(400, f"a transaction has 1 to {STEPS_MAX} steps, not {len(steps)}")
     outcome = await call.catalog.do(Transactions.apply, tuple(steps), values=False)
     if not outcome.ok:
         raise Aborted(outcome)

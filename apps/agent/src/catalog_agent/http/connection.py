@@ -20,7 +20,7 @@ from urllib.parse import unquote
 
 import trio
 
-from catalog.turns import take_turn
+from catalog.lowlevel import take_turn
 from catalog_agent.http.bodies import ARRIVED
 from catalog_agent.http.parser import Incoming, Parser
 from catalog_agent.http.responses import WITHOUT_BODY, ASGIApp, Message, Scope, error_response

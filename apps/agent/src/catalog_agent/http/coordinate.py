@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from catalog.operator import Wan, WanServer
-from catalog.registry.coordinates import Coordinate, Coordinates
+from catalog.parts import Coordinate, Coordinates
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError

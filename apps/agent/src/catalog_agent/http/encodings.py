@@ -14,7 +14,7 @@ from weakref import ref
 
 import trio
 
-from catalog.turns import take_turn
+from catalog.lowlevel import take_turn
 from catalog_agent.http.responses import encode
 
 T = TypeVar("T")

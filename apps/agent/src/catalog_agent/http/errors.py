@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from catalog.errors import (
+from catalog import (
     AccessDisabled,
     CatalogError,
     Indeterminate,
@@ -23,7 +23,7 @@ from catalog.errors import (
     ServersNeeded,
 )
 from quorum.errors import CommandFailed
-from quorumkit.errors import reason_of
+from quorumkit import reason_of
 
 NO_LEADER: Final = "No cluster leader"
 """Consul's clients look for these words, and for the next ones."""

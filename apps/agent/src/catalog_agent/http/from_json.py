@@ -14,23 +14,15 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
-from catalog.registry.services.checks import (
+from catalog import HttpCheck, Node, Service, Status, TcpCheck, TtlCheck
+from catalog.parts import (
     AliasCheck,
     Check,
-    GrpcCheck,
-    HttpCheck,
-    ScriptCheck,
-    Status,
-    TcpCheck,
-    TtlCheck,
-    UdpCheck,
-)
-from catalog.registry.services.values import (
-    RAFT,
     CheckState,
-    Node,
-    Service,
+    GrpcCheck,
+    ScriptCheck,
     ServiceAddress,
+    UdpCheck,
     Weights,
 )
 from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService, Template
@@ -112,7 +104,7 @@ def service_of(fields: Fields) -> Service:
         },
         enable_tag_override=fields.flag("EnableTagOverride"),
         kind=fields.text("Kind"),
-        replication=fields.text("Replication") or RAFT,
+        replication=fields.text("Replication") or "raft",
         extensions=_extensions(fields, SERVICE_EXTENSIONS),
     )
 

@@ -17,8 +17,7 @@ from typing import Final
 
 import trio
 
-from catalog.config.agent import is_loopback
-from catalog.port.offers import CALLER_ADDRESS
+from catalog.lowlevel import CALLER_ADDRESS, is_loopback
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.rate_limits import (
     HEARTBEATS,
@@ -37,7 +36,7 @@ from catalog_agent.http.responses import (
     error_response,
 )
 from catalog_agent.http.settings import HttpSettings
-from quorumkit.listeners import plain_host
+from quorumkit import plain_host
 
 log = logging.getLogger("catalog")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from catalog.node.lookups import Lookups
-from catalog.registry.services.checks import Status
+from catalog import Status
+from catalog.parts import Lookups
 from catalog_agent.http.catalog import lookup, with_tags
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError

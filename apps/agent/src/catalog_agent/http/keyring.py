@@ -11,7 +11,7 @@ import binascii
 from contextlib import suppress
 from typing import Any
 
-from catalog.errors import NoPath
+from catalog import NoPath
 from catalog.operator import KeyAction, KeysReport, Membership, Wan
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest

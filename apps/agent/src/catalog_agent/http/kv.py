@@ -6,9 +6,16 @@ from collections.abc import Awaitable
 from typing import Final
 
 from catalog import Refusal, Refused
-from catalog.registry.keys.part import LOCK_DELAYED, LOCKED, NOT_HOLDER, UNKNOWN_KEY, Keys
-from catalog.registry.keys.values import VALUE_BYTES_MAX, check_key
-from catalog.registry.sessions.part import UNKNOWN_SESSION
+from catalog.limits import VALUE_BYTES_MAX
+from catalog.parts import (
+    LOCK_DELAYED,
+    LOCKED,
+    NOT_HOLDER,
+    UNKNOWN_KEY,
+    UNKNOWN_SESSION,
+    Keys,
+    ReadKey,
+)
 from catalog_agent.http.bodies import read_bytes
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
@@ -47,7 +54,7 @@ async def get(call: HttpRequest) -> Response:
         if not reply.value:
             return Response(status=404, headers=headers_of(call, reply))
         return await respond_list(call, reply, iter, each=key_value)
-    check_key(call.part("key", missing="Missing key name"))
+    ReadKey(call.part("key", missing="Missing key name"))  # it refuses an invalid key
     item, headers = await read(call, Keys.get, key)
     if item is None:
         return Response(status=404, headers=headers)

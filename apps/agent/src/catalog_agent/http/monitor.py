@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from catalog.errors import CatalogError
+from catalog import CatalogError
 from catalog.operator import AgentStatus
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError

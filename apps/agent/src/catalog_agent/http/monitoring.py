@@ -6,9 +6,9 @@ from typing import Final
 
 import trio
 
+from catalog import Instance
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.registry.services.checks import SEVERITY
-from catalog.registry.services.values import Instance
+from catalog.lowlevel import SEVERITY
 from catalog_agent.features.history import History, HistoryKind
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.registry import (

@@ -7,8 +7,7 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from catalog import Refusal
-from catalog.config.autopilot import AutopilotConfig
+from catalog import AutopilotConfig, Refusal
 from catalog.operator import AgentStatus, HealthReport, Operator, ServerHealth, Settings
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.durations import format_duration

@@ -13,7 +13,7 @@ from catalog_agent.http.from_json import query_of
 from catalog_agent.http.registry import headers_of, options_of, read
 from catalog_agent.http.responses import Response
 from catalog_agent.http.to_json import health_entry, prepared_query
-from quorumkit.listeners import plain_host
+from quorumkit import plain_host
 
 MISSING = "Missing query ID"
 

@@ -12,11 +12,9 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 from attrs import has
 
-from catalog import Consistency, ReadOptions, Refused, Reply
+from catalog import Consistency, ReadOptions, Refused, Reply, View
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.node.lookups import Lookups
-from catalog.registry.services.values import NodeView, View
-from catalog.servers.options import CURRENT, STALE
+from catalog.parts import Lookups, NodeView
 from catalog_agent.filters import Fields, parse_filter
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
@@ -26,6 +24,8 @@ from catalog_agent.http.to_json import Json
 P = ParamSpec("P")
 T = TypeVar("T")
 
+CURRENT: Final = ReadOptions()
+STALE: Final = ReadOptions(Consistency.STALE)
 WAIT_SPREAD: Final = 1 / 16
 """A blocking query waits up to this share longer than asked, so that clients that started together
 do not all return together. Consul uses the same number."""

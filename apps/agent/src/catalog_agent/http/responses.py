@@ -11,7 +11,7 @@ import msgspec
 import trio
 from attrs import Factory, define, field
 
-from catalog.turns import take_turn
+from catalog.lowlevel import take_turn
 from catalog_agent.http.errors import HttpError
 
 Scope: TypeAlias = MutableMapping[str, Any]

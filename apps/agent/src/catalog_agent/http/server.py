@@ -17,18 +17,15 @@ from typing import Final
 
 import trio
 
-from catalog.config import UNIX
-from catalog.config.addresses import parse_address
-from catalog.errors import StartError
-from catalog.port.offers import CALLER_ADDRESS
+from catalog import StartError
+from catalog.lowlevel import CALLER_ADDRESS, parse_address
+from catalog_agent.addresses import UNIX
 from catalog_agent.http.connection import Connection, DirectStream
 from catalog_agent.http.guard import Guard
 from catalog_agent.http.responses import ASGIApp
 from catalog_agent.http.settings import HttpSettings
 from catalog_agent.http.unix_socket import open_unix_listener
-from quorumkit.addresses import Address, format_address
-from quorumkit.certificates import Certificates
-from quorumkit.listeners import open_tcp_listeners, plain_host
+from quorumkit import Address, Certificates, format_address, open_tcp_listeners, plain_host
 
 log = logging.getLogger("catalog")
 

@@ -7,11 +7,9 @@ from typing import Any, Final
 
 import trio
 
-from catalog.client.locks import SETTLE_SECONDS
+from catalog.limits import LOCK_DELAY_SECONDS_MAX
 from catalog.operator import AgentStatus
-from catalog.registry.services.part import UNKNOWN_NODE
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, SessionRecord
+from catalog.parts import UNKNOWN_NODE, Behaviour, SessionRecord, Sessions
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_fields
 from catalog_agent.http.endpoint import HttpRequest
@@ -24,6 +22,8 @@ SECONDS_BELOW: Final = 1000
 TTL_SECONDS_MIN: Final = 10.0
 TTL_SECONDS_MAX: Final = 86400.0
 """Consul's limits."""
+SETTLE_SECONDS: Final = 5.0
+"""The time to wait until the leader has registered this agent's node."""
 RETRY_SECONDS: Final = 0.1
 MISSING: Final = "Missing session"
 

@@ -11,7 +11,7 @@ from attrs import Attribute, field, frozen
 from attrs.converters import optional
 from attrs.validators import instance_of
 
-from catalog.errors import ConfigError
+from catalog import ConfigError
 from catalog.limits import strings
 
 FORMS: Final = {

@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
-from catalog.registry.access.part import Tokens
+from catalog import AccessDisabled, NoLeader, NoServers, ProtocolError
+from catalog.parts import Tokens
 from catalog_agent.http.bodies import read_bytes
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError

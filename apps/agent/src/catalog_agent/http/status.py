@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from catalog.errors import CatalogError, NoPath
+from catalog import CatalogError, NoPath
 from catalog.operator import AgentStatus, Operator, Peer
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.responses import Response

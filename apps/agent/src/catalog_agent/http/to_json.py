@@ -16,19 +16,9 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, Final
 
-from catalog.registry.coordinates import Coordinate
-from catalog.registry.keys.values import KeyValue
-from catalog.registry.services.checks import Check, Probe
-from catalog.registry.services.values import (
-    RAFT,
-    CheckState,
-    Instance,
-    Node,
-    NodeCheck,
-    NodeView,
-    Service,
-)
-from catalog.registry.sessions.values import SessionRecord
+from catalog import Instance, KeyValue, Node, Service
+from catalog.lowlevel import Probe
+from catalog.parts import Check, CheckState, Coordinate, NodeCheck, NodeView, SessionRecord
 from catalog_agent.features.queries.values import PreparedQuery
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http.durations import format_duration, nanoseconds
@@ -144,7 +134,7 @@ def service(one: Service, *, agent: bool = False) -> Json:
         "Weights": {"Passing": one.weights.passing, "Warning": one.weights.warning},
         "EnableTagOverride": one.enable_tag_override,
     }
-    if one.replication != RAFT:  # Consul has no such field
+    if one.replication != "raft":  # Consul has no such field
         found["Replication"] = one.replication
     own = {"Address": one.address, "Port": one.port}
     tagged = dict.fromkeys(_default_tags(one.address) if agent else (), own)

@@ -13,12 +13,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from catalog import Aborted, Outcome
-from catalog.node.lookups import Lookups
-from catalog.registry.keys.part import LOCK_DELAYED, UNKNOWN_KEY
-from catalog.registry.keys.values import VALUE_BYTES_MAX, KeyValue
-from catalog.registry.services.values import Instance, NodeCheck
-from catalog.registry.steps import (
+from catalog import Aborted, Instance, KeyValue, Outcome
+from catalog.limits import STEPS_MAX, VALUE_BYTES_MAX
+from catalog.parts import (
+    LOCK_DELAYED,
+    UNKNOWN_KEY,
     Acquire,
     DeleteKey,
     DeregisterCheck,
@@ -28,6 +27,8 @@ from catalog.registry.steps import (
     ExpectAbsent,
     ExpectHolder,
     ExpectIndex,
+    Lookups,
+    NodeCheck,
     PutKey,
     ReadCheck,
     ReadKey,
@@ -40,7 +41,6 @@ from catalog.registry.steps import (
     Release,
     Step,
 )
-from catalog.registry.transactions import STEPS_MAX
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_list
 from catalog_agent.http.endpoint import HttpRequest

@@ -7,12 +7,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from errno import ECONNREFUSED
 from pathlib import Path
+from typing import Final
 
 import trio
 
 from catalog_agent.http.settings import HttpSettings
-from quorumkit.listeners import BACKLOG
-from quorumkit.system import open_unix_socket
+from catalog_agent.system import open_unix_socket
+
+BACKLOG: Final = 0xFFFF
+"""Connections that wait to be accepted; the system reduces this to its own limit."""
 
 
 @contextmanager

@@ -23,10 +23,10 @@ from catalog import (
     needs,
     offered,
 )
-from catalog.servers.options import WAIT_SECONDS_MAX
+from catalog.limits import WAIT_SECONDS_MAX
 from catalog_agent.features.events.values import EVENTS_MAX, Event, EventList
 from catalog_agent.patterns import Pattern
-from rumor.core.messages import UserEvent
+from rumor import UserEvent
 
 log = logging.getLogger("catalog")
 

@@ -16,9 +16,9 @@ from attrs.validators import instance_of
 
 from catalog import Caller, ProtocolError
 from catalog.limits import check_name
-from catalog.unchecked import evolve_unchecked
+from catalog.lowlevel import evolve_unchecked
 from catalog_agent.patterns import check_pattern
-from quorumkit.strict_cbor import STRICT
+from quorumkit import STRICT
 
 EVENTS_MAX: Final = 256
 """The number of events that each agent keeps, as in Consul."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from catalog.registry.services.checks import GOSSIP_CHECK, SEVERITY, Probe, Status
-from catalog.registry.services.values import CheckState, Instance, NodeView, Service
+from catalog import Instance, Service, Status
+from catalog.lowlevel import SEVERITY, Probe
+from catalog.parts import GOSSIP_CHECK, CheckState, NodeView
 from catalog_agent.features.history.values import shorten
 
 NO_ANSWER = "its agent does not answer probes"

@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from catalog import RunningServer
+from catalog.lowlevel import RunningServer
 from catalog_agent.features.history.part import History, Leader
 
 LOOK_SECONDS: Final = 1.0

@@ -8,10 +8,10 @@ from __future__ import annotations
 import trio
 from attrs import evolve
 
-from catalog import Caller, RunningNode, needs, offered
-from catalog.node.gossip_services.view import EVERYTHING, GossipView
-from catalog.registry.services.checks import worst
-from catalog.servers.options import WAIT_SECONDS_MAX
+from catalog import Caller, needs, offered
+from catalog.limits import WAIT_SECONDS_MAX
+from catalog.lowlevel import EVERYTHING, GossipView, RunningNode
+from catalog.parts import worst
 from catalog_agent.features.history.problems import certificate_problems
 from catalog_agent.features.history.server_overview import ServerOverview
 from catalog_agent.features.history.summaries import (

@@ -22,12 +22,17 @@ from attrs import Factory, define, evolve, frozen
 
 import quorum
 from catalog import WRITE, Instance, Need, Reply, Status, needs
-from catalog.registry.calls import caller, now, registry, reply
-from catalog.registry.indexes import index_of, note_change
-from catalog.registry.services.checks import GOSSIP_CHECK
-from catalog.registry.services.tables import InstanceRow, NodeRow
-from catalog.registry.sessions.part import Sessions
-from catalog.unchecked import evolve_unchecked
+from catalog.lowlevel import InstanceRow, NodeRow, evolve_unchecked
+from catalog.parts import (
+    GOSSIP_CHECK,
+    Sessions,
+    caller,
+    index_of,
+    note_change,
+    now,
+    registry,
+    reply,
+)
 from catalog_agent.features.history.causes import describe_instance, describe_node
 from catalog_agent.features.history.values import (
     AGENT_PROBLEMS_MAX,

@@ -9,9 +9,8 @@ from typing import Final
 import trio
 
 from catalog import Catalog, Consistency, Instance, Status
-from catalog.cluster.operator import Operator
-from catalog.members import MemberHealth
-from catalog.registry.services.checks import worst
+from catalog.operator import MemberHealth, Operator
+from catalog.parts import worst
 from catalog_agent.features.history.summaries import failing_first, member_problems, summarize
 from catalog_agent.features.history.values import (
     NodeSummary,
@@ -19,7 +18,7 @@ from catalog_agent.features.history.values import (
     Problem,
     ServiceSummary,
 )
-from quorumkit.addresses import parse_address
+from quorumkit import parse_address
 
 POLL_SECONDS: Final = 2.0
 

@@ -17,10 +17,10 @@ from attrs import define
 
 import rumor
 from catalog import CatalogError, Status
-from catalog.servers.servers import Servers
+from catalog.lowlevel import Servers
 from catalog_agent.features.history.part import History
 from catalog_agent.features.history.values import AGENT_PROBLEMS_MAX, Problem
-from quorumkit.certificates import CertificateExpiry
+from quorumkit import CertificateExpiry
 
 log = logging.getLogger("catalog")
 

@@ -10,13 +10,10 @@ from zlib import crc32
 
 import trio
 
-from catalog import READ, Caller, Need, RunningNode, RunningServer, Status
-from catalog.members import MemberHealth
-from catalog.registry.indexes import index_of
-from catalog.registry.services.checks import worst
-from catalog.registry.services.part import Services
-from catalog.registry.services.tables import service_topic
-from catalog.registry.services.values import NodeView
+from catalog import READ, Caller, Need, Status
+from catalog.lowlevel import RunningNode, RunningServer, service_topic
+from catalog.operator import MemberHealth
+from catalog.parts import NodeView, Services, index_of, worst
 from catalog_agent.features.history.causes import explain, has_failed
 from catalog_agent.features.history.part import History, latest
 from catalog_agent.features.history.summaries import failing_first, member_problems, summarize
@@ -30,7 +27,7 @@ from catalog_agent.features.history.values import (
     ServiceSummary,
     is_visible,
 )
-from quorumkit.nursery import background_tasks
+from quorumkit import background_tasks
 
 EVENTS_SHOWN: Final = 8
 FLAPPING_FAILURES: Final = 3

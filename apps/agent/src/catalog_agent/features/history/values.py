@@ -11,10 +11,9 @@ from typing import Final, TypeAlias
 
 from attrs import field, frozen
 
+from catalog import Instance, Status
 from catalog.limits import check_name, check_optional_name, check_text
-from catalog.registry.services.checks import Status
-from catalog.registry.services.values import Instance
-from catalog.registry.sessions.values import SessionRecord
+from catalog.parts import SessionRecord
 
 TEXT_CHARS_MAX: Final = 300
 """Causes and problems are cut to this length."""

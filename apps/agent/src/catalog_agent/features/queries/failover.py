@@ -26,15 +26,12 @@ from catalog import (
     PermissionDenied,
     ReadOptions,
     Reply,
-    RunningNode,
     needs,
     offered,
 )
-from catalog.callers import HIDDEN
-from catalog.members import MemberHealth
-from catalog.servers.options import CURRENT
-from catalog.unchecked import evolve_unchecked
-from catalog.wan.view import Datacenter
+from catalog.lowlevel import RunningNode, evolve_unchecked
+from catalog.operator import Datacenter, MemberHealth
+from catalog.parts import HIDDEN
 from catalog_agent.features.queries.part import Queries
 from catalog_agent.features.queries.values import Failover, QueryResult
 from catalog_agent.features.server_calls import ServerCalls
@@ -62,7 +59,7 @@ class QueryExecution:
         self,
         caller: Caller,
         name: str,
-        options: ReadOptions = CURRENT,
+        options: ReadOptions = ReadOptions(),  # noqa: B008 - it is frozen
         *,
         near: str = "",
         address: str = "",

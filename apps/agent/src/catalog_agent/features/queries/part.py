@@ -14,13 +14,8 @@ from attrs import Factory, define, evolve
 
 import quorum
 from catalog import READ, WRITE, Instance, Need, Refusal, Refused, Reply, Status, needs
-from catalog.registry.calls import caller, now, registry, reply, written
-from catalog.registry.coordinates import nearest_first
-from catalog.registry.indexes import index_of, note_change
-from catalog.registry.services.checks import worst
-from catalog.registry.services.part import has_meta
-from catalog.registry.sessions.part import require_session
-from catalog.registry.sessions.values import SessionRecord
+from catalog.lowlevel import nearest_first, require_session, written
+from catalog.parts import SessionRecord, caller, index_of, note_change, now, registry, reply, worst
 from catalog_agent.features.queries.values import PreparedQuery, QueryResult, QueryService
 from catalog_agent.patterns import Pattern
 from quorum.batteries import Table
@@ -189,5 +184,5 @@ def _fits(service: QueryService, instance: Instance) -> bool:
                 return False
         elif wanted.lower() not in tags:
             return False
-    on_node = has_meta(instance.node, service.node_meta.items())
-    return on_node and has_meta(instance.service, service.service_meta.items())
+    on_node = service.node_meta.items() <= instance.node.meta.items()
+    return on_node and service.service_meta.items() <= instance.service.meta.items()

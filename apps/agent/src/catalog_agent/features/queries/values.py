@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
-from catalog.callers import HIDDEN, WRITE, Caller, Need
+from catalog import WRITE, Caller, Instance, Need
 from catalog.limits import (
     check_name,
     check_names,
@@ -27,9 +27,8 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.registry.services.limits import check_tags
-from catalog.registry.services.values import Instance
-from catalog.unchecked import evolve_unchecked
+from catalog.lowlevel import check_tags, evolve_unchecked
+from catalog.parts import HIDDEN
 from catalog_agent.patterns import check_pattern
 
 

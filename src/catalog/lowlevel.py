@@ -1,0 +1,10 @@
+"""The insides of an agent, for programs that add an interface or a feature to it.
+
+The `catalog` command is such a program: it has HTTP and DNS, prepared queries, a history and
+restores. A program that registers services or adds tables needs nothing from here. These names
+follow the implementation closely, so they change more often than those of the other modules.
+"""
+
+from quorumkit.lazy import lazy_names
+
+__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in lowlevel.pyi
