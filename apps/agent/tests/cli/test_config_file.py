@@ -161,4 +161,4 @@ def test_an_invalid_setting_of_a_feature_is_refused_with_the_file():
 
 def test_commands_look_for_an_agent_where_it_listens_by_default():
     """The command has this address as a constant, so that it need not load an agent's settings."""
-    assert DEFAULT_AGENT == parse_settings("").config.bind
+    assert DEFAULT_AGENT == parse_settings('name = "ann"').config.bind
