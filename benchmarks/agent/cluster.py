@@ -17,7 +17,7 @@ from typing import Any
 from attrs import define, field, frozen
 
 from quorum.bench.cluster import Failed
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 LOAD = Path(__file__).resolve().parents[1] / "peers" / "bin" / "consul-load"
 CONNECTIONS_MAX = 8192

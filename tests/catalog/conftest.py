@@ -16,7 +16,7 @@ from attrs import define, field
 import catalog
 import rumor
 from catalog import AgentConfig, BaseRegistry, Registry
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.catalog.stores import Store
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from catalog.operator import Membership, Operator
 from quorum import health
 from quorum.batteries import Counter
 from quorum.cli.app import main
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"
 FAST: dict[str, Any] = {

@@ -6,7 +6,7 @@ import pytest
 
 from quorum import blocking
 from quorum.cli.app import main
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.compatibility.conftest import unpacked
 from tests.compatibility.records import Shop
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -26,8 +26,8 @@ from quorum.net.framing import MAGIC, PREFIX, frame
 from quorum.net.tls import SecretTls
 from quorum.net.wire import Hello, encode_hello
 from quorum.remote import protocol
+from quorumkit import free_ports
 from quorumkit.addresses import parse_address
-from quorumkit.ports import free_ports
 from quorumkit.secret import new_secret
 from quorumkit.tls_contexts import PrivateContext
 

@@ -38,7 +38,7 @@ from quorum import Config, JournalStorage, Members, SnapshotFailed, TcpLinks, op
 from quorum.batteries import Counter
 from quorum.config import Tuning
 from quorum.core.messages import SnapshotMark
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from quorumkit.system import IS_WINDOWS
 from rumor.trio.ports import open_sockets
 from tests.docs.test_readme import example

@@ -19,7 +19,7 @@ from catalog.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.registry.keys.values import KeyValue
 from catalog_agent.demo.processes import Child, Supervisor
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 
 pytestmark = pytest.mark.long

@@ -41,7 +41,7 @@ from catalog_balancer.aiohttp import Middleware
 from catalog_balancer.balancer import DEADLINE_SECONDS_MIN
 from catalog_balancer.httpx import AsyncTransport, Transport
 from catalog_balancer.requests import Adapter
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 IN_TURN = BalancerConfig(
     policy="round_robin", key_header="User", wait=60, ejection=600, ejection_max=600

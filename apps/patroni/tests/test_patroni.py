@@ -15,7 +15,7 @@ from patroni.postgresql.mpp import Null
 
 from quorum_patroni import __main__ as cli
 from quorum_patroni.dcs import Quorum
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.quorum.net.test_tls import Issuer
 
 

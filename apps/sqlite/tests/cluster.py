@@ -15,7 +15,7 @@ from pathlib import Path
 from threading import Thread
 
 from quorum_sqlite.protocol import SOCKET_NAME
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 NAMES = ("ann", "bob", "cem")

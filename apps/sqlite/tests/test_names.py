@@ -14,7 +14,7 @@ import pytest
 
 import quorum_sqlite
 from apps.sqlite.tests.cluster import PATIENCE, Cluster, reason, rows_of, run_python
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -24,9 +24,9 @@ from catalog.port.handshake import Handshake, Hello
 from catalog.port.identity import ClusterIdentity
 from catalog.port.network import REGISTRY
 from quorum.cli.app import main
+from quorumkit import free_ports
 from quorumkit.addresses import parse_address
 from quorumkit.nursery import background_tasks
-from quorumkit.ports import free_ports
 
 QUICK = AutopilotConfig(interval=0.1, stable_seconds=0.1)
 SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}

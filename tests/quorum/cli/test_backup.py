@@ -17,8 +17,8 @@ from quorum.cli.app import main
 from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
+from quorumkit import free_ports
 from quorumkit.cluster_ids import succeeds
-from quorumkit.ports import free_ports
 
 QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.1)
 ALONE = Members(voters=("n1",))

@@ -14,7 +14,7 @@ import pytest
 from quorum import blocking
 from quorum.batteries import Counter
 from quorum.cli.app import COMMANDS, main
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.quorum.net.test_tls import Issuer
 
 SERVE = ("serve", "quorum.batteries:Counter")

@@ -15,7 +15,7 @@ from quorum.cli.app import main
 from quorum.core.messages import Members
 from quorum.remote.core.connection import Greeting
 from quorum.settings import load_settings
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 ADDRESS = "127.0.0.1:7000"
 

@@ -25,7 +25,7 @@ from quorum.metrics import ServerCollector
 from quorum.objects.commands import CommandMethod, command_of, encode
 from quorum.objects.mismatches import TolerantForm
 from quorum.objects.object_graph import DEPTH_MAX, difference
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 
 class Colour(Enum):

@@ -19,7 +19,7 @@ from quorum.cli.app import main
 from quorum.net.framing import MAGIC, PREFIX, frame
 from quorum.objects.commands import encode
 from quorum.remote import protocol, service
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.quorum.disk_cluster import until
 from tests.quorum.net.test_tls import Issuer
 

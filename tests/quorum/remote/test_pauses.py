@@ -10,7 +10,7 @@ import trio
 from quorum import blocking
 from quorum.batteries import Counter, LeaseLost, Lock, hold
 from quorum.testing import open_cluster
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.quorum.cli.test_serve import start  # noqa: F401 - a fixture
 
 

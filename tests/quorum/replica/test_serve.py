@@ -15,7 +15,7 @@ from quorum.cli.app import main
 from quorum.errors import AlreadyFounded
 from quorum.health import check
 from quorum.storage.journal_storage import JournalStorage
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 FAST = Config(heartbeat=0.02, election_timeout=0.1)
 

@@ -11,8 +11,8 @@ import quorum
 from quorum import Config
 from quorum.batteries import Counter
 from quorum.health import check
+from quorumkit import free_ports
 from quorumkit.addresses import parse_address
-from quorumkit.ports import free_ports
 from tests.quorum.net.helpers import wait_until
 
 QUICK = Config(heartbeat=0.03, election_timeout=0.3)

@@ -34,7 +34,7 @@ from quorum import (
     open_server,
 )
 from quorum.config import Tuning
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 from tests.simulation.raft.world.machines import Lists
 

@@ -11,7 +11,7 @@ import quorum
 from quorum import Config, Members, MemoryStorage, TcpLinks
 from quorum.batteries import Counter
 from quorum.health import check
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 QUICK = Config(heartbeat=0.02, election_timeout=0.1)
 FOUNDER = Members(voters=("ann",))

@@ -14,7 +14,7 @@ import quorum
 from quorum import Config, Indeterminate, Members, MemoryNetwork, MemoryStorage, Unavailable
 from quorum.batteries import Counter
 from quorum.health import check
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from tests.quorum.trio.test_full_disk import Counter as Padded
 
 NAMES = ("ann", "bob", "cem")

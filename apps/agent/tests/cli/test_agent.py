@@ -18,7 +18,7 @@ from catalog import Agent, AgentConfig, Service, Status, TtlCheck
 from catalog.node.reconcile import SERVERS
 from catalog_agent.cli import main
 from catalog_agent.registry import open_agent
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 Capture: TypeAlias = pytest.CaptureFixture[str]
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]

@@ -13,7 +13,7 @@ import trio
 from catalog import connect
 from catalog.node.reconcile import SERVERS
 from catalog.operator import AgentControl
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 from quorumkit.secret import new_secret
 from tests.catalog.conftest import PATIENCE
 

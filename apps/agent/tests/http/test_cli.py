@@ -14,7 +14,7 @@ import httpx
 import pytest
 import trio
 
-from quorumkit.ports import free_ports
+from quorumkit import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -19,12 +19,12 @@ from typing import Any
 from patroni import dcs, global_config
 from patroni.exceptions import DCSError, PatroniFatalException
 
+import quorumkit
 from quorum import QuorumError
 from quorum.batteries import Change, Lease, Leases
 from quorum_patroni.store import Store
-from quorumkit import event_log
 
-log_event = partial(event_log.log_event, getLogger("quorum"))
+log_event = partial(quorumkit.log_event, getLogger("quorum"))
 
 STATUS_SECONDS = 1.0
 """The timeout of writes that Patroni repeats in each cycle. Its time budget for demoting a primary

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from quorum import Config, ConfigError, Tls
 from quorum.settings import Settings
-from quorumkit.settings import make
+from quorumkit import from_table
 
 RAFT: Final = {
     "heartbeat": 0.25,
@@ -29,16 +29,16 @@ def server_settings(section: Mapping[str, Any]) -> Settings:
     found.setdefault("cluster", section.get("scope"))
     raft = found.get("raft") or {}
     raft = RAFT | raft if isinstance(raft, dict) else raft
-    found["raft"] = make(Config, raft, "quorum.raft", error=ConfigError)
+    found["raft"] = from_table(Config, raft, "quorum.raft", error=ConfigError)
     found["tls"] = tls_settings(section)
-    settings: Settings = make(Settings, found, "the section quorum", error=ConfigError)
+    settings: Settings = from_table(Settings, found, "the section quorum", error=ConfigError)
     return settings
 
 
 def tls_settings(section: Mapping[str, Any]) -> Tls | None:
     """Return the certificate files if there are any, or raise `ConfigError`."""
     tls = section.get("tls")
-    return None if tls is None else make(Tls, tls, "quorum.tls", error=ConfigError)
+    return None if tls is None else from_table(Tls, tls, "quorum.tls", error=ConfigError)
 
 
 def server_addresses(section: Mapping[str, Any]) -> list[str]:

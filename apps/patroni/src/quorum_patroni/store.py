@@ -14,10 +14,7 @@ import quorum
 from quorum import Indeterminate, QuorumError, Replica, Server, Stopped, open_replica
 from quorum.batteries import Change, Changes, ChangesLost, Leases
 from quorum_patroni.settings import server_addresses, server_settings, tls_settings
-from quorumkit.bridge.callers import Facade
-from quorumkit.bridge.from_threads import ThreadCallers, open_facade
-from quorumkit.bridge.portal import Ended
-from quorumkit.nursery import background_tasks
+from quorumkit import Ended, Facade, ThreadCallers, background_tasks, open_facade
 
 T = TypeVar("T")
 
