@@ -27,20 +27,18 @@ from typing import Any
 import trio
 from attrs import evolve
 
-from quorum import (
-    Config,
+from quorum import Config, QuorumError, Server
+from quorum.bench.load import Window, node_parser, say
+from quorum.config import tuned
+from quorum.lowlevel import (
     Entries,
     JournalStorage,
     Members,
     MemoryStorage,
-    QuorumError,
-    Server,
     StateMachine,
     TcpLinks,
     open_server,
 )
-from quorum.bench.load import Window, node_parser, say
-from quorum.config import tuned
 from quorum.storage import Storage
 
 MEBIBYTE = 1 << 20

@@ -267,9 +267,9 @@ async def count_to_three(carrier: Carrier) -> None:
     names, counters = ["ann", "bob", "cem"], []
     async with AsyncExitStack() as stack:
         for name in names:
-            storage = quorum.MemoryStorage(members=quorum.Members(names))
+            storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(names))
             link = BusLink(name, "counter", carrier)
-            opening = quorum.open_replica(name, Counter(), storage=storage, links=link)
+            opening = quorum.lowlevel.open_replica(name, Counter(), storage=storage, links=link)
             counters.append(await stack.enter_async_context(opening))
         for counter in counters:
             await counter.do(Counter.add, 1)

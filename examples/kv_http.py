@@ -38,18 +38,10 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, RedirectResponse, Response
 from starlette.routing import Route
 
-from quorum import (
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    NotLeader,
-    QuorumError,
-    Replica,
-    command,
-    open_replica,
-    serve,
-)
+from quorum import QuorumError, Replica, command, serve
+from quorum.errors import NotLeader
 from quorum.health import check
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 from quorum.metrics import ServerCollector
 from quorum.settings import load_settings
 

@@ -16,7 +16,8 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from quorum import Config, NotLeader, core
+from quorum import Config, core
+from quorum.errors import NotLeader
 from quorum.net import wire
 from quorum.pending import Pending
 

@@ -153,9 +153,11 @@ async def main() -> None:
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
         for name in names:
-            storage = quorum.MemoryStorage(members=quorum.Members(names))
+            storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(names))
             await stack.enter_async_context(
-                quorum.open_replica(name, Counter(), storage=storage, links=UnixLink(folder, name))
+                quorum.lowlevel.open_replica(
+                    name, Counter(), storage=storage, links=UnixLink(folder, name)
+                )
             )
         addresses = [f"{name}:0" for name in names]
         dial = partial(open_stream, folder, CLIENT)

@@ -7,11 +7,22 @@
 docs/tutorials/embedding.md is the tutorial.
 
 These names are for trio. `quorum.aio` and `quorum.blocking` have the same ones for asyncio and for
-threads. `open_replica` takes a storage and links of your choice, and `open_server` also a state
-machine that you write yourself, such as a `CommandMachine`. The core (`quorum.core`) is a pure
-function of events and time; `quorum.trio` drives it.
+threads. `quorum.errors` has the rare errors, and `quorum.lowlevel` storages, links and state
+machines. The core (`quorum.core`) is a pure function of events and time. A module is private if a
+part of its path begins with an underscore.
 """
+
+from warnings import warn
 
 from quorumkit.lazy import lazy_names
 
-__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
+_load, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
+
+
+def __getattr__(name: str) -> object:
+    """Load a public name. Until 0.7, also accept those that have moved in 0.6, with a warning."""
+    for home in () if name in __all__ else (_load("errors"), _load("lowlevel")):
+        if name in home.__all__:
+            warn(f"quorum.{name} has moved to {home.__name__}", DeprecationWarning, stacklevel=2)
+            return getattr(home, name)
+    return _load(name)

@@ -24,9 +24,9 @@ _signature_of = cache(signature)
 
 
 @cache
-def _machine_for(kind: type) -> quorum.Replicated[Any]:
+def _machine_for(kind: type) -> quorum.lowlevel.Replicated[Any]:
     """Return one machine for all snapshots of a class, because making one is slow."""
-    return quorum.Replicated(kind())
+    return quorum.lowlevel.Replicated(kind())
 
 
 class Store:
@@ -64,7 +64,7 @@ class Store:
         """Let cluster time pass, and tick each part in which something is due, as a leader does."""
         self.time += seconds
         for path, part in self._parts():
-            due = part.next_expiry() if isinstance(part, quorum.Expiring) else None
+            due = part.next_expiry() if isinstance(part, quorum.lowlevel.Expiring) else None
             if due is not None and due <= self.time:
                 self.index += 1
                 at = quorum.Moment(self.index, self.time)

@@ -27,7 +27,7 @@ from catalog import (
 )
 from catalog.cluster.data_directory import DataDirectory
 from catalog.node.reconcile import SERVERS
-from quorum import Members, MemoryStorage
+from quorum.lowlevel import Members, MemoryStorage
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")
 

@@ -32,11 +32,10 @@ def alone():
 
 def test_both_packages_have_the_same_errors():
     """One handler serves both, and no error says both that it was written and that it was not."""
-    shared = {name for name in catalog.__all__ if name in quorum.__all__}
-    errors = {name for name in shared if name in vars(quorum.errors)}
+    errors = {name for name in catalog.__all__ if name in quorum.errors.__all__}
 
     assert errors >= {"Unavailable", "Indeterminate", "Overloaded", "AppliedWithoutResult"}
-    assert all(getattr(catalog, name) is getattr(quorum, name) for name in errors)
+    assert all(getattr(catalog, name) is getattr(quorum.errors, name) for name in errors)
     assert issubclass(quorum.Unavailable, catalog.CatalogError)
     assert not issubclass(Indeterminate, catalog.Unavailable)
 

@@ -197,7 +197,7 @@ async def test_a_backup_of_a_registry_of_release_0_5_is_refused_and_unchanged(tm
     by_method, by_command = tmp_path / "method", tmp_path / "command"
     by_method.write_bytes(b'catalog-snapshot/1\n{"index": 1}\ncatalog/4\n')
     state = pack(Image(Limits(1, 1, 1, 1), 0, ())) + b"catalog/4\n"
-    mark = SnapshotMark(1, 1, members=quorum.Members(voters=["s1"]))
+    mark = SnapshotMark(1, 1, members=quorum.lowlevel.Members(voters=["s1"]))
     by_command.write_bytes(pack_snapshot_head(mark, len(state), crc32(state)) + state)
     for file in (by_method, by_command):
         before = file.read_bytes()

@@ -75,7 +75,7 @@ class InClass:
 
     @asynccontextmanager
     async def serve(self, name: str, **parts: Any) -> AsyncIterator[None]:
-        async with quorum.open_replica(name, self._kind(), **parts) as self._replica:
+        async with quorum.lowlevel.open_replica(name, self._kind(), **parts) as self._replica:
             self.server = self._replica.server
             yield
 
@@ -83,7 +83,7 @@ class InClass:
         await self._replica.do(self._add, row)
 
     def activation(self) -> bytes:
-        return quorum.Replicated(self._kind()).encode_schema()
+        return quorum.lowlevel.Replicated(self._kind()).encode_schema()
 
     def encode(self, row: Any) -> bytes:
         return self._replica._session.machine.encode_call((), command_of(self._add), [row], {})
@@ -106,9 +106,9 @@ class Servers:
 
     def __init__(self, nursery: trio.Nursery, kind: Any, names: str) -> None:
         self._nursery, self._kind = nursery, kind
-        self._network = quorum.MemoryNetwork(delay=0.001)
-        members = quorum.Members(voters=tuple(names))
-        self._storages = {name: quorum.MemoryStorage(members=members) for name in names}
+        self._network = quorum.lowlevel.MemoryNetwork(delay=0.001)
+        members = quorum.lowlevel.Members(voters=tuple(names))
+        self._storages = {name: quorum.lowlevel.MemoryStorage(members=members) for name in names}
         self._scopes: dict[str, trio.CancelScope] = {}
         self.running: dict[str, Any] = {}
         self.refusal = ""

@@ -19,17 +19,9 @@ import cbor2
 import pytest
 import trio
 
-from quorum import (
-    ConfigError,
-    MachineTooOld,
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    Replicated,
-    StateDiffers,
-    command,
-    former_fields,
-)
+from quorum import ConfigError, command, former_fields
+from quorum.errors import MachineTooOld, StateDiffers
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, Replicated
 from quorum.objects.commands import command_of
 from tests.compatibility.edited_servers import InClass, InRegistry, Release, Servers
 from tests.compatibility.test_changes import attrs_row, dataclass_row, model_row

@@ -56,7 +56,7 @@ async def test_a_server_and_its_tools_refuse_the_directory(
     (directory / "unfinished.new").touch()
     before = files_in(directory)
 
-    with pytest.raises(quorum.UnsupportedFormat, match=refusal):
+    with pytest.raises(quorum.errors.UnsupportedFormat, match=refusal):
         async with open_shop(release, "quorum"):
             pass
     for tool, options in (
@@ -79,8 +79,8 @@ async def test_a_damaged_version_is_not_taken_for_a_later_one(release, capsys):
 async def test_a_later_backup_is_refused(release):
     """A backup has the format of a snapshot."""
     path = set_snapshot_format(release / "quorum", 99)
-    with pytest.raises(quorum.UnsupportedFormat, match=LATER):
-        await backup.restore(path, quorum.MemoryStorage(), quorum.Members(["a"]))
+    with pytest.raises(quorum.errors.UnsupportedFormat, match=LATER):
+        await backup.restore(path, quorum.lowlevel.MemoryStorage(), quorum.lowlevel.Members(["a"]))
 
 
 @pytest.mark.parametrize(

@@ -74,7 +74,7 @@ async def test_a_raft_server_of_the_next_release_follows_and_leads(nursery, monk
 def test_a_raft_server_of_a_distant_release_is_refused():
     """The error names both ranges."""
     hello = later_hello(wire.Hello("test", "c"), distant_release(wire.VERSION))
-    with pytest.raises(quorum.WrongCluster, match=refusal(wire.VERSION)):
+    with pytest.raises(quorum.errors.WrongCluster, match=refusal(wire.VERSION)):
         wire.decode_hello(hello, ours=wire.Hello("test", "a"))
 
 

@@ -15,10 +15,10 @@ import rumor.snapshot
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
 from catalog.port.channel import PING
-from quorum import MachineFailed
 from quorum.batteries import Schedules, every
 from quorum.cli.app import main
 from quorum.core.messages import Message
+from quorum.errors import MachineFailed
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
 from tests.compatibility.conftest import unpacked
@@ -75,9 +75,9 @@ async def test_schedules_of_0_5_continue(tmp_path, name):
         has_run.set()
 
     def open_schedules():
-        storage = quorum.JournalStorage(directory, node="a", cluster="shop")
-        links = quorum.MemoryNetwork().link("a")
-        return quorum.open_replica("a", Schedules(), storage=storage, links=links)
+        storage = quorum.lowlevel.JournalStorage(directory, node="a", cluster="shop")
+        links = quorum.lowlevel.MemoryNetwork().link("a")
+        return quorum.lowlevel.open_replica("a", Schedules(), storage=storage, links=links)
 
     async with open_schedules() as schedules:
         assert 2 == (await schedules.read(Schedules.jobs))["invoices"].successes

@@ -54,9 +54,11 @@ SHOPS: dict[str, Any] = {"quorum": Shop}
 
 def open_shop(folder: Path, name: str) -> AbstractAsyncContextManager[quorum.Replica[Any]]:
     """Open the only server of a cluster, in one of the directories of `SHOPS`."""
-    members, links = quorum.Members(["a"]), quorum.MemoryNetwork().link("a")
-    storage = quorum.JournalStorage(folder / name, node="a", cluster="shop", members=members)
-    return quorum.open_replica("a", SHOPS[name](), storage=storage, links=links)
+    members, links = quorum.lowlevel.Members(["a"]), quorum.lowlevel.MemoryNetwork().link("a")
+    storage = quorum.lowlevel.JournalStorage(
+        folder / name, node="a", cluster="shop", members=members
+    )
+    return quorum.lowlevel.open_replica("a", SHOPS[name](), storage=storage, links=links)
 
 
 def settings_of(folder: Path, name: str, **more: Any) -> catalog.AgentConfig:

@@ -163,5 +163,5 @@ def test_a_command_that_was_replaced_fails_without_an_event_loop():
 
     pending.applied(commands(5, 2), ["of another command"])
 
-    with pytest.raises(quorum.Superseded):
+    with pytest.raises(quorum.errors.Superseded):
         outcomes[0].unwrap()

@@ -116,7 +116,7 @@ def test_every_setting_and_error_named_in_the_docs_exists():
     errors = re.findall(r"`([A-Z]\w+)", " ".join(re.findall(r"(?m)^\| (.*?) \|", table)))
     assert len(errors) > 20
     for error in errors:
-        assert any(hasattr(module, error) for module in (quorum, catalog, builtins)), error
+        assert any(hasattr(module, error) for module in (quorum.errors, catalog, builtins)), error
 
 
 @pytest.mark.long

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import define, field
 
-from quorum import CommandMachine, Config, Members
+from quorum import Config
 from quorum.core import Entry
+from quorum.lowlevel import CommandMachine, Members
 from quorum.testing.cluster import Cluster
 
 NAMES = ("ann", "bob", "cem")

@@ -11,14 +11,9 @@ from typing import Any
 import trio
 from attrs import define, field
 
-from quorum import (
-    Config,
-    JournalStorage,
-    Members,
-    OnDisk,
-    open_replica,
-)
+from quorum import Config
 from quorum.config import Tuning
+from quorum.lowlevel import JournalStorage, Members, OnDisk, open_replica
 from quorum.testing.cluster import Cluster
 from quorumkit.durable_files import write_durably
 from tests.quorum.conftest import Journal

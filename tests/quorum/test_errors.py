@@ -6,7 +6,8 @@ import pickle
 
 import pytest
 
-from quorum import Indeterminate, NotLeader, SessionExpired
+from quorum import Indeterminate
+from quorum.errors import NotLeader, SessionExpired
 
 
 @pytest.mark.parametrize(

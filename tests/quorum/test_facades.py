@@ -13,23 +13,9 @@ import pytest
 from attrs import define, field
 
 import quorum
-from quorum import (
-    AppliedWithoutResult,
-    CommandFailed,
-    CommandMachine,
-    Config,
-    Indeterminate,
-    MachineFailed,
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    Sessions,
-    Stopped,
-    aio,
-    batteries,
-    blocking,
-    command,
-)
+from quorum import CommandFailed, Config, Indeterminate, Stopped, aio, batteries, blocking, command
+from quorum.errors import AppliedWithoutResult, MachineFailed
+from quorum.lowlevel import CommandMachine, Members, MemoryNetwork, MemoryStorage, Sessions
 
 NAMES = ("ann", "bob", "cem")
 PATIENCE = 60.0
@@ -406,8 +392,8 @@ def test_a_client_connects_again_in_a_forked_process():
                 work = lambda: print(asyncio.run(add(Counter.add, 1)), flush=True)
                 await asyncio.to_thread(in_child, work)
 
-        links = quorum.TcpLinks("a", "test", listen=("127.0.0.1", 0))
-        storage = quorum.MemoryStorage(members=quorum.Members(["a"]))
+        links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0))
+        storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))
         with blocking.open_replica("a", App(), storage=storage, links=links):
             client = blocking.connect(links.address).open()
             hits = client.part(lambda app: app.hits)
@@ -426,7 +412,7 @@ def test_servers_for_asyncio_and_threads_accept_clients():
         import quorum
 
         def over_tcp():
-            return settings() | {"links": quorum.TcpLinks("a", "test", listen=("127.0.0.1", 0))}
+            return settings() | {"links": quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0))}
 
         async def run(arguments):
             async with aio.open_server(**arguments) as server:

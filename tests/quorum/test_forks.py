@@ -33,14 +33,14 @@ def in_worker(work):
 
 def own_replica():
     with tempfile.TemporaryDirectory() as directory:
-        members = quorum.Members(["b"])
-        storage = quorum.JournalStorage(directory, node="b", cluster="own", members=members)
-        links = quorum.MemoryNetwork().link("b")
+        members = quorum.lowlevel.Members(["b"])
+        storage = quorum.lowlevel.JournalStorage(directory, node="b", cluster="own", members=members)
+        links = quorum.lowlevel.MemoryNetwork().link("b")
         with blocking.open_replica("b", Counter(), storage=storage, links=links) as own:
             assert own.do(Counter.add) == 1
             own.server.take_snapshot()
-        storage = quorum.JournalStorage(directory, node="b", cluster="own")
-        links = quorum.MemoryNetwork().link("b")
+        storage = quorum.lowlevel.JournalStorage(directory, node="b", cluster="own")
+        links = quorum.lowlevel.MemoryNetwork().link("b")
         with blocking.open_replica("b", Counter(), storage=storage, links=links) as own:
             assert own.read(Counter.get) == 1  # it was restored in a thread of trio
 
@@ -58,8 +58,8 @@ def work():
         in_worker(lambda: client.do(Counter.add, 0))
         client.close()
 
-storage = quorum.MemoryStorage(members=quorum.Members(["a"]))
-links = quorum.TcpLinks("a", "test", listen=("127.0.0.1", port))
+storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))
+links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", port))
 with blocking.open_replica("a", Counter(), storage=storage, links=links, config=config) as replica:
     address, loop = f"localhost:{port}", asyncio.new_event_loop()  # a thread resolves this name
     if style == "aio":

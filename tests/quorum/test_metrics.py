@@ -12,11 +12,11 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import quorum
-from quorum import Members, MemoryNetwork, MemoryStorage
 from quorum.batteries import Counter
 from quorum.blocking import open_replica
 from quorum.config import tuned
 from quorum.health import check
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorum.metrics import COUNTERS, GAUGES, exported
 from quorum.testing import open_cluster
 from quorum.trio.counters import Counters
@@ -91,7 +91,7 @@ async def test_calls_are_counted_with_their_errors_and_times():
     address, options = parts()
     registry = CollectorRegistry()
     async with (
-        quorum.open_replica("a", Notes(), **options) as replica,
+        quorum.lowlevel.open_replica("a", Notes(), **options) as replica,
         quorum.connect(address) as client,
     ):
         for notes in (replica, client):
@@ -151,7 +151,9 @@ async def test_a_stopped_leader_neither_leads_nor_is_ready(autojump_clock, monke
     storage, registry = MemoryStorage(members=Members(voters=("ann",))), CollectorRegistry()
     links = MemoryNetwork().link("ann")
     with pytest.raises(ZeroDivisionError) if fails else ExitStack():
-        async with quorum.open_replica("ann", Counter(), storage=storage, links=links) as counter:
+        async with quorum.lowlevel.open_replica(
+            "ann", Counter(), storage=storage, links=links
+        ) as counter:
             await counter.do(Counter.add, 1)
             server = counter.server
             assert check(server.statistics()).ready

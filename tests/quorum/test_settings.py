@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from quorum import Config, ConfigError, Members
+from quorum import Config, ConfigError
+from quorum.lowlevel import Members
 from quorum.settings import Settings, load_settings
 from quorumkit.simulation.seeds import SEED
 

@@ -18,8 +18,8 @@ import trio
 
 import quorum.blocking
 import rumor.blocking
-from quorum import Members, MemoryNetwork, MemoryStorage
 from quorum.batteries import Counter
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorumkit.bridge import from_threads
 from quorumkit.bridge.callers import immediate
 from quorumkit.bridge.from_asyncio import GATHER_CALLERS_MIN, AsyncioCallers, AsyncioIterator

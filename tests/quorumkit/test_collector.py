@@ -7,7 +7,7 @@ from textwrap import dedent
 
 import pytest
 
-from quorum import Replicated
+from quorum.lowlevel import Replicated
 from quorum.objects.commands import encode
 from tests.quorum.objects.test_mismatches import Shop, last_result
 

@@ -85,7 +85,8 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
 
 REPLICA_IN_MEMORY = """
 import attrs, trio
-from quorum import Members, MemoryNetwork, MemoryStorage, command, open_replica
+from quorum import command
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 
 @attrs.define
 class Counter:

@@ -17,8 +17,9 @@ import catalog
 from examples.gpus import Gpus, Worker
 from pytest_quorumkit import quorum_cluster  # noqa: F401 - also if this tree is not installed
 from pytest_quorumkit.cluster import start_cluster
-from quorum import Config, ConfigError, MachineFailed, Stopped, command
+from quorum import Config, ConfigError, Stopped, command
 from quorum.batteries import Counter, Lock, leading
+from quorum.errors import MachineFailed
 
 # ruff: noqa: F811 - the fixture is imported
 

@@ -20,8 +20,9 @@ import pytest
 import catalog
 import quorum
 import rumor
-from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking
+from quorum import aio, blocking
 from quorum.batteries import Counter
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorum.objects import cattrs_types
 from quorum.objects.conversion import Form
 from quorum.storage.disk import RealDisk
@@ -229,7 +230,7 @@ def test_the_functions_for_trio_name_those_for_asyncio():
 
     async def main():
         for package, manager in (
-            ("quorum", quorum.open_replica("a", Counter(), storage=storage, links=links)),
+            ("quorum", quorum.lowlevel.open_replica("a", Counter(), storage=storage, links=links)),
             ("quorum", quorum.connect("127.0.0.1:1")),
             ("rumor", rumor.open_agent("a")),
             ("catalog", catalog.open_catalog(catalog.AgentConfig.dev())),

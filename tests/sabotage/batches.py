@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from quorum import Moment, Replicated
+from quorum import Moment
 from quorum.calls.batches import Batches, CallBatch, QueuedCall
+from quorum.lowlevel import Replicated
 from quorum.machine.sessions import Sessions
 from quorum.remote.answers import Answers
 from tests.sabotage.api import Procedure

@@ -6,8 +6,9 @@ from random import Random
 
 import pytest
 
-from quorum import Config, Members
+from quorum import Config
 from quorum.core import Proposed
+from quorum.lowlevel import Members
 from quorum.testing.link_cluster import Lines
 from tests.sabotage.mixes import NARROW_LINKS
 from tests.simulation.raft.world import Faults, run

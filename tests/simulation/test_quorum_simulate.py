@@ -15,18 +15,10 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import (
-    NOW,
-    CommandFailed,
-    CommandMachine,
-    ConfigError,
-    Moment,
-    QuorumError,
-    command,
-    open_session,
-)
+from quorum import NOW, CommandFailed, ConfigError, Moment, QuorumError, command
 from quorum.batteries import LeaseLost, hold
 from quorum.batteries import Lock as Lease
+from quorum.lowlevel import CommandMachine, open_session
 from quorum.testing import SimulationFailed, simulate
 from quorum.testing.determinism import CAUSES
 

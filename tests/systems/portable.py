@@ -34,10 +34,12 @@ import quorum.testing
 import rumor.testing
 from catalog import AgentConfig, Status
 from catalog.node.local import probes
-from quorum import Config, JournalStorage, Members, SnapshotFailed, TcpLinks, open_replica
+from quorum import Config
 from quorum.batteries import Counter
 from quorum.config import Tuning
 from quorum.core.messages import SnapshotMark
+from quorum.errors import SnapshotFailed
+from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica
 from quorumkit import free_ports
 from quorumkit.system import IS_WINDOWS
 from rumor.trio.ports import open_sockets

@@ -21,7 +21,7 @@ from apps.sqlite.tests.test_machine import (
     opened,
     write,
 )
-from quorum import StorageError
+from quorum.errors import StorageError
 from quorum_sqlite import checkpoints, frames, pages, snapshots
 from quorum_sqlite import machine as machine_module
 from quorum_sqlite.checkpoints import Checkpoints

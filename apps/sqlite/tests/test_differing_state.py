@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from quorum import JournalStorage, Members
+from quorum.lowlevel import JournalStorage, Members
 from quorum.testing import Cluster
 from quorum_sqlite.machine import PageMachine
 

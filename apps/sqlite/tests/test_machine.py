@@ -11,7 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from apps.sqlite.tests.cluster import wait_until
-from quorum import Entries, StorageError, UnsupportedFormat
+from quorum.errors import StorageError, UnsupportedFormat
+from quorum.lowlevel import Entries
 from quorum_sqlite import redo_log
 from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.machine import PageMachine, Step

@@ -71,7 +71,7 @@ def test_a_machine_without_room_takes_a_checkpoint_before_it_waits(tmp_path, mon
     monkeypatch.setattr(room, "_free_bytes", lambda _: capacity - used())
     write(machine, b"1", b"2", dict.fromkeys(range(300), b"b"), count=1000)
     capacity = 0
-    with pytest.raises(quorum.DiskFull):
+    with pytest.raises(quorum.errors.DiskFull):
         write(machine, b"2", b"3", dict.fromkeys(range(300), b"c"), count=1000)
     assert machine.state.id == b"2"
 

@@ -97,10 +97,10 @@ class HealthTracker:
 
 
 def decide(
-    members: quorum.Members,
+    members: quorum.lowlevel.Members,
     states: Mapping[str, ServerState],
     config: AutopilotConfig,
-) -> tuple[quorum.Members, str] | None:
+) -> tuple[quorum.lowlevel.Members, str] | None:
     """Return the next configuration and the reason for it; `None`: no change is needed.
 
     Args:
@@ -119,7 +119,7 @@ def decide(
     )
 
 
-def without(members: quorum.Members, *names: str) -> quorum.Members:
+def without(members: quorum.lowlevel.Members, *names: str) -> quorum.lowlevel.Members:
     """Return the configuration without these servers."""
     return evolve(
         members,
@@ -129,8 +129,8 @@ def without(members: quorum.Members, *names: str) -> quorum.Members:
 
 
 def _remove_departed(
-    members: quorum.Members, states: Mapping[str, ServerState]
-) -> tuple[quorum.Members, str] | None:
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
+) -> tuple[quorum.lowlevel.Members, str] | None:
     left = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
     rest = without(members, *left)
     if left and (rest.voters == members.voters or _is_safe(rest.voters, states)):
@@ -139,8 +139,8 @@ def _remove_departed(
 
 
 def _remove_learners(
-    members: quorum.Members, states: Mapping[str, ServerState], config: AutopilotConfig
-) -> tuple[quorum.Members, str] | None:
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> tuple[quorum.lowlevel.Members, str] | None:
     for name in members.learners:
         if config.remove_lost and states[name].status in (GossipStatus.LOST, GossipStatus.UNKNOWN):
             return without(members, name), f"{name} is lost: the learner is removed"
@@ -148,8 +148,8 @@ def _remove_learners(
 
 
 def _promote(
-    members: quorum.Members, states: Mapping[str, ServerState], config: AutopilotConfig
-) -> tuple[quorum.Members, str] | None:
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> tuple[quorum.lowlevel.Members, str] | None:
     may_exchange = config.remove_lost and len(members.voters) >= config.voters_min
     lost = [name for name in members.voters if may_exchange and states[name].silent]
     lost.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)  # failed ones first
@@ -169,8 +169,8 @@ def _promote(
 
 
 def _add_learner(
-    members: quorum.Members, states: Mapping[str, ServerState]
-) -> tuple[quorum.Members, str] | None:
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
+) -> tuple[quorum.lowlevel.Members, str] | None:
     for name in sorted(states):
         if states[name].eligible and name not in members.everyone:
             joined = evolve(members, learners=[*members.learners, name])

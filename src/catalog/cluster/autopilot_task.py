@@ -147,7 +147,7 @@ class Autopilot:
         try:
             with trio.fail_after(TRANSFER_SECONDS_MAX):
                 await self._server.transfer_leadership(successor)
-        except (quorum.ChangeRefused, trio.TooSlowError) as error:
+        except (quorum.errors.ChangeRefused, trio.TooSlowError) as error:
             raise Unavailable(
                 f"leadership was not handed to {successor}: {reason_of(error)}"
             ) from error
@@ -208,7 +208,9 @@ class Autopilot:
             conflicting=self._agents.conflicting,
         )
 
-    def _describe(self, name: str, problem: str, statistics: quorum.Statistics) -> ServerHealth:
+    def _describe(
+        self, name: str, problem: str, statistics: quorum.lowlevel.Statistics
+    ) -> ServerHealth:
         now, since = trio.current_time(), self._tracker.since(name)
         match = {**dict(statistics.match), self._server.id: statistics.last_index}
         contacts = {**dict(statistics.contacts), self._server.id: now}
@@ -246,7 +248,7 @@ class Autopilot:
             f"{loss and '; '}{loss}"
         )
 
-    def _amend(self, statistics: quorum.Statistics) -> quorum.Statistics:
+    def _amend(self, statistics: quorum.lowlevel.Statistics) -> quorum.lowlevel.Statistics:
         """Add what `quorum.health` needs, and only the autopilot and gossip know."""
         members = statistics.members
         return evolve(
@@ -264,7 +266,7 @@ class Autopilot:
         lost = self._lost_majority(self._members)
         return health.describe_loss(lost) if lost else ""
 
-    def _lost_majority(self, members: quorum.Members) -> tuple[str, ...]:
+    def _lost_majority(self, members: quorum.lowlevel.Members) -> tuple[str, ...]:
         """Return the voters that are back with empty disks, if the others are no majority."""
         empty = tuple(
             name
@@ -408,16 +410,16 @@ class Autopilot:
     # Changing the configuration.
 
     @property
-    def _members(self) -> quorum.Members:
+    def _members(self) -> quorum.lowlevel.Members:
         return self._server.statistics().members
 
-    async def _change(self, members: quorum.Members) -> int:
+    async def _change(self, members: quorum.lowlevel.Members) -> int:
         """Change the configuration; return the index of the new one."""
         expected = self._server.statistics().members_index
         try:
             with trio.fail_after(CHANGE_SECONDS_MAX):
                 return await self._server.change_members(members, expected=expected)
-        except quorum.ChangeRefused as error:
+        except quorum.errors.ChangeRefused as error:
             raise Unavailable(f"the servers cannot be changed now: {error.reason}") from error
         except trio.TooSlowError:
             raise quorum.Indeterminate(

@@ -74,12 +74,12 @@ class DataDirectory:
         """Open the storage of Raft; only after the bootstrap."""
         state = self.state
         # A server that was admitted starts with an empty log, and receives the members with it.
-        members = quorum.Members(voters=state.voters)
+        members = quorum.lowlevel.Members(voters=state.voters)
         if self.directory is None:
-            return quorum.MemoryStorage(members=members)
+            return quorum.lowlevel.MemoryStorage(members=members)
         # An existing journal already has the members, and would warn if it were given outdated
         # ones.
-        return quorum.JournalStorage(
+        return quorum.lowlevel.JournalStorage(
             self.directory / "raft",
             node=state.name,
             cluster=state.cluster,

@@ -11,7 +11,8 @@ import trio
 
 import quorum
 from catalog.log import log_event
-from quorum import NotLeader, ProposalError, QuorumError, Stopped
+from quorum import ProposalError, QuorumError, Stopped
+from quorum.errors import NotLeader
 from quorumkit.nursery import background_tasks
 
 PAUSE_SECONDS_MIN: Final = 0.001

@@ -154,12 +154,12 @@ class Membership:
             state: a new replicated object.
             waiting: is called with a description of what the server waits for.
             settings: returns the autopilot's configuration, if the object has one.
-            options: further arguments of `quorum.open_replica`.
+            options: further arguments of `quorum.lowlevel.open_replica`.
 
         """
         config, home, network, status = self.config, self._home, self.network, self.status
         if type(state) not in _COMMANDS:
-            _COMMANDS[type(state)] = tuple(sorted(quorum.Replicated(state).command_names))
+            _COMMANDS[type(state)] = tuple(sorted(quorum.lowlevel.Replicated(state).command_names))
         status.command_names = _COMMANDS[type(state)]
 
         def wait(reason: str) -> None:
@@ -175,11 +175,11 @@ class Membership:
 
         await BootstrapTask(config, home, self.gossip, self.agents, network).run(wait)
         links, random = network.open_links(), Random(self._random.getrandbits(64))
-        if self.agents.me.metadata.kind == REGISTRY and isinstance(links, quorum.TcpLinks):
+        if self.agents.me.metadata.kind == REGISTRY and isinstance(links, quorum.lowlevel.TcpLinks):
             links.certificate_expiry = None  # its agent watches the same files
         options = {"config": config.raft, "random": random, **options}
         async with (
-            quorum.open_replica(
+            quorum.lowlevel.open_replica(
                 config.name, state, storage=home.open_storage(), links=links, **options
             ) as replica,
             background_tasks() as nursery,

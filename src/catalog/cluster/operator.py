@@ -177,9 +177,14 @@ class Operator:
                 raise NoLeader(self._status.activity())
             try:
                 return await here(autopilot, server)
-            except (quorum.NotLeader, quorum.Superseded, quorum.Stopped, trio.TooSlowError):
+            except (
+                quorum.errors.NotLeader,
+                quorum.errors.Superseded,
+                quorum.Stopped,
+                trio.TooSlowError,
+            ):
                 raise NoLeader(autopilot.outage()) from None
-            except quorum.StateDiffers as error:
+            except quorum.errors.StateDiffers as error:
                 raise NoLeader(str(error)) from error
 
         if not forward:

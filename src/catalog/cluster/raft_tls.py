@@ -33,7 +33,7 @@ class ServersOnly(quorum.Tls):
         """Accept a caller of `quorum.connect` only if it has one of the roles in `clients`."""
         secure = await super().accept_client(stream)
         if set(self.clients).isdisjoint(certificate_names(secure)):
-            raise quorum.ProtocolError(
+            raise quorum.errors.ProtocolError(
                 f"its certificate has none of the names {', '.join(self.clients)}"
             )
         return secure
@@ -46,5 +46,5 @@ class ServersOnly(quorum.Tls):
         try:
             check_names(stream, [self.role])
         except ProtocolError as error:
-            raise quorum.ProtocolError(str(error)) from error
+            raise quorum.errors.ProtocolError(str(error)) from error
         return stream

@@ -83,7 +83,7 @@ class SocketNetwork:
         members = {} if self.gossip is None else self.gossip.members
         return [name for name, member in members.items() if member.address == address]
 
-    def open_links(self) -> quorum.TcpLinks:
+    def open_links(self) -> quorum.lowlevel.TcpLinks:
         """See `Network.open_links`."""
         from catalog.cluster.raft_tls import ServersOnly  # noqa: PLC0415 - only servers load Raft
 
@@ -95,7 +95,7 @@ class SocketNetwork:
             role = server_role(config.datacenter)
             tls = ServersOnly(trust.cert, trust.key, trust.ca, clients, role=role)
         # Gossip has ruled out an existing cluster before these links are opened.
-        links = quorum.TcpLinks(
+        links = quorum.lowlevel.TcpLinks(
             config.name,
             config.cluster,
             listener=listener,
@@ -122,7 +122,7 @@ async def open_network(
 ) -> AsyncIterator[SocketNetwork]:
     """Open the port for this data centre and for users, or the one at `wan` for other servers."""
     if config.server:  # importing blocks, so do it before gossip starts
-        _ = quorum.open_replica, quorum.JournalStorage
+        _ = quorum.lowlevel.open_replica, quorum.lowlevel.JournalStorage
     name = wan_name(config.name, config.datacenter) if wan else config.name
     cluster = config.pool_wan if wan else config.cluster
     raft = () if wan else (quorum.net.MAGIC,)

@@ -1,6 +1,6 @@
 """A replicated object on servers that form and repair their cluster by themselves.
 
-`quorum.open_replica` needs a fixed list of servers. Here they find each other by gossip, and the
+`quorum.lowlevel.open_replica` needs a fixed list of servers. Here they find each other by gossip, and the
 bootstrap and the autopilot are those of every registry (`catalog.cluster`). One port carries
 gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
 """
@@ -43,7 +43,7 @@ async def open_replica(
         config: the settings of a server (`server=True`), without access control or `bind_wan`.
         state: a new object whose class marks its commands with `quorum.command`.
         discover: an async function that returns more addresses to join.
-        options: `check` and `timeout`; see `quorum.open_replica`.
+        options: `check` and `timeout`; see `quorum.lowlevel.open_replica`.
 
     Raises:
         ConfigError: the settings ask for something that a replicated object does not have, or the
@@ -52,7 +52,7 @@ async def open_replica(
             `config.join` answers.
         AgentFailed: an older server has the same name, or this one has the data from before a
             recovery of its cluster; the block was cancelled.
-        quorum.QuorumError: the Raft server has failed; see `quorum.open_server`.
+        quorum.QuorumError: the Raft server has failed; see `quorum.lowlevel.open_server`.
 
     """
     require_trio("catalog")

@@ -72,7 +72,7 @@ class RowHeld(Refused):
 
 
 @define
-class KeptTable(quorum.Expiring, Generic[Row]):
+class KeptTable(quorum.lowlevel.Expiring, Generic[Row]):
     """Immutable rows by a text key, each of which is removed unless it is renewed.
 
     To react to each removal within the same command, also after an expiry or the end of a block,
@@ -140,7 +140,7 @@ class KeptTable(quorum.Expiring, Generic[Row]):
         return row
 
     def next_expiry(self) -> float | None:
-        """See `quorum.Expiring.next_expiry`."""
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it

@@ -1,4 +1,4 @@
-"""Named deadlines in cluster time, for the parts that are `quorum.Expiring`.
+"""Named deadlines in cluster time, for the parts that are `quorum.lowlevel.Expiring`.
 
 Cluster time stands still without a leader, but not while the leader's process is paused. Nobody can
 renew a lease then, and all of them would expire as soon as the leader goes on. So a lease has two
@@ -57,7 +57,7 @@ class Timers:
             self.by_time.pop((timer.due, name))
 
     def earliest(self) -> float | None:
-        """Return the time for the next call of `take_due`; see `quorum.Expiring.next_expiry`."""
+        """Return the time for the next call of `take_due`; see `quorum.lowlevel.Expiring.next_expiry`."""
         return next((due for due, _ in self.by_time.scan(limit=1)), None)
 
     def take_due(self) -> list[str]:

@@ -49,7 +49,10 @@ COMPARISON_SECONDS: Final = 4.0
 WAIT_SECONDS_MAX: Final = 120.0
 """Virtual time after which `Cluster.leader` and `Cluster.settle` give up."""
 RAFT: Final = quorum.Config(
-    heartbeat=0.1, election_timeout=0.6, tail_entries=10, tuning=quorum.Tuning(snapshot_entries=40)
+    heartbeat=0.1,
+    election_timeout=0.6,
+    tail_entries=10,
+    tuning=quorum.config.Tuning(snapshot_entries=40),
 )
 """Snapshots are so frequent that a server that was away restores one."""
 

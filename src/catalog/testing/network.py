@@ -127,7 +127,7 @@ class _GossipNetwork(rumor.testing.MemoryNetwork):
         return super().find(source, to) if self._network.reaches(*names) else None
 
 
-class _RaftNetwork(quorum.MemoryNetwork):
+class _RaftNetwork(quorum.lowlevel.MemoryNetwork):
     def __init__(self, network: Network, random: Random) -> None:
         super().__init__(delay=DELAY_SECONDS, random=random)
         self._network = network

@@ -19,8 +19,9 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from attrs import define, evolve, field, frozen
 
-from quorum import NOW, Expiring, Moment, QuorumError, command
+from quorum import NOW, Moment, QuorumError, command
 from quorum.batteries.sizes import size_of
+from quorum.lowlevel import Expiring
 from quorum.objects.topics import note_change, note_read, tracked
 
 V = TypeVar("V")

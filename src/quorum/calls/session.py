@@ -202,7 +202,7 @@ class Session:
             case answer:
                 raise ConfigError(
                     f"the servers answered {answer!r:.100}, which is not a session: their state "
-                    f"machine must be wrapped in quorum.Sessions"
+                    f"machine must be wrapped in quorum.lowlevel.Sessions"
                 )
 
     async def _send(self, propose: Propose, request: bytes) -> Any:
@@ -280,7 +280,7 @@ async def open_session(
     and the attempts go on in the background. Commands wait for them.
 
     Args:
-        propose: makes one attempt at a server that runs `quorum.Sessions`, and returns the result
+        propose: makes one attempt at a server that runs `quorum.lowlevel.Sessions`, and returns the result
             or raises this library's errors, as `Server.propose` does. It may go on to another
             server only after an error that says that nothing was written. Several tasks call it.
         ttl: seconds of cluster time without a request after which the session ends; None: as long

@@ -236,7 +236,7 @@ def check_usable(machine: object) -> None:
     """Raise `ConfigError` for mistakes that a type checker does not find."""
     if not isinstance(machine, StateMachine):
         raise ConfigError(
-            f"{machine!r:.100} is not a quorum.StateMachine: use `open_replica` if its class has "
+            f"{machine!r:.100} is not a quorum.lowlevel.StateMachine: use `open_replica` if its class has "
             "`@command` methods"
         )
     if not 1 <= machine.version <= VERSIONS_MAX:
@@ -284,7 +284,7 @@ def resume_version(machine: StateMachine, version: int, index: Index) -> None:
                 "upgrade_before_restore",
                 "the state machine raised %(error)s in `upgrade(%(version)d)`, before its snapshot "
                 "was restored. The server goes on with the snapshot: move changes of the state "
-                "from `upgrade` to `migrate` (see quorum.StateMachine)",
+                "from `upgrade` to `migrate` (see quorum.lowlevel.StateMachine)",
                 error=repr(error),
                 version=each,
             )

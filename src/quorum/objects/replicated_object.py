@@ -10,7 +10,7 @@
             return self.total
 
 `Replicated(Counter())` is a `StateMachine` like any other, and `encode(Counter.add, 5)` a command
-for it; `quorum.open_replica` uses both. The methods must be deterministic: they may use their
+for it; `quorum.lowlevel.open_replica` uses both. The methods must be deterministic: they may use their
 arguments and the state, but no clock, randomness or file. A method that needs the time or a unique
 number takes a `Moment`.
 

@@ -273,7 +273,7 @@ class Replica(Generic[S]):
     def attach(self, value: object) -> None:
         """Give the checks and queries at this server a value that is not replicated, such as a log.
 
-        They get it from `quorum.attachment()`, possibly in another thread. Commands never see it.
+        They get it from `quorum.lowlevel.attachment()`, possibly in another thread. Commands never see it.
         """
         self._session.machine.attachment = value
 

@@ -5,7 +5,7 @@
     snapshot-<index>-<term>  see `quorum.storage.snapshot_file`
     applied                  checks the replay after a crash; see `quorum.storage.applied_record`
     reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
-    state/                   the files of a state machine on disk; see `quorum.OnDisk`
+    state/                   the files of a state machine on disk; see `quorum.lowlevel.OnDisk`
     found-a-cluster          left by `quorum init`; see `quorum.storage.founding`
     *.new                    unfinished files; each gets its final name when it is complete
     before-recovery-1/       a copy that `quorum recover` has made; the server ignores it

@@ -67,7 +67,7 @@ def check_upgrade(
         old: the class of the release that is running, or a function that makes an object of it. For
             a `StateMachine` of your own only the commands can be checked.
         new: the same for the release that is to be deployed.
-        commands: commands of the old release (see `quorum.encode`), applied in this order.
+        commands: commands of the old release (see `quorum.lowlevel.encode`), applied in this order.
         backup: a backup of the running cluster of a replicated object. The migrations are then
             rehearsed on a copy of that state, too.
 

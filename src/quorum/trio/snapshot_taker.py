@@ -161,7 +161,7 @@ class SnapshotTaker:
                 "slow_snapshot",
                 "the state machine took %(seconds).1f s for a snapshot, and this server did "
                 "nothing else meanwhile, heartbeats included: return it in chunks, which are made "
-                "in a thread (see quorum.StateMachine), or keep less in it",
+                "in a thread (see quorum.lowlevel.StateMachine), or keep less in it",
                 seconds=seconds,
             )
         return snapshot

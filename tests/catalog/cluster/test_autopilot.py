@@ -16,7 +16,7 @@ from catalog.cluster.autopilot import (
 )
 from catalog.config.autopilot import AutopilotConfig
 from catalog.limits import SERVERS_MAX
-from quorum import Members
+from quorum.lowlevel import Members
 
 RULES = AutopilotConfig()
 WELL = ServerState(GossipStatus.ALIVE, healthy=True, stable=100.0)

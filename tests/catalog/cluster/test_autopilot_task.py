@@ -10,7 +10,7 @@ from catalog.cluster.autopilot_task import Autopilot
 from catalog.config.autopilot import AutopilotConfig
 from catalog.operator import Membership, Operator
 from catalog.testing import open_cluster
-from quorum import Members
+from quorum.lowlevel import Members
 
 PATIENCE = 40.0
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)

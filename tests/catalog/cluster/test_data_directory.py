@@ -11,7 +11,7 @@ from catalog import Service, open_catalog
 from catalog.cluster.data_directory import open_data_directory
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
-from quorum import Members, MemoryStorage
+from quorum.lowlevel import Members, MemoryStorage
 from quorum.storage.journal_storage import JournalStorage
 
 

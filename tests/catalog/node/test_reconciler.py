@@ -27,7 +27,7 @@ async def test_a_node_of_a_backup_is_critical_until_gossip_knows_it(is_restored,
         if is_restored:
             storage = cluster._machines["s1"].disk.storage
             assert storage is not None
-            await recover(storage, quorum.Members(["s1"]))
+            await recover(storage, quorum.lowlevel.Members(["s1"]))
         await cluster.start("s1")
         assert [
             Status.CRITICAL if is_restored else Status.PASSING,

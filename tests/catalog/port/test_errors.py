@@ -23,7 +23,7 @@ from quorumkit.errors import reason_of
 @pytest.mark.parametrize(
     ("error", "arrives"),
     [
-        (quorum.Superseded("x"), NoLeader),
+        (quorum.errors.Superseded("x"), NoLeader),
         (NoLeader("x"), NoLeader),
         (NoServers("x"), NoServers),
         (Unreachable("x"), NoServers),

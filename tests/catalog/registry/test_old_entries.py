@@ -49,12 +49,12 @@ def refuse_everything(monkeypatch) -> None:
 
 def test_stricter_validators_change_no_result(monkeypatch):
     """Answers and snapshots are the same if today's validators refuse every value."""
-    first, later = quorum.Replicated(Registry()), quorum.Replicated(Registry())
+    first, later = quorum.lowlevel.Replicated(Registry()), quorum.lowlevel.Replicated(Registry())
     payloads = tuple(
         first.encode_call((part,), command_of(command), args, {}) for part, command, *args in CALLS
     )
     count = len(payloads)
-    entries = quorum.Entries(1, (1,) * count, (1000,) * count, bytes(count), payloads)
+    entries = quorum.lowlevel.Entries(1, (1,) * count, (1000,) * count, bytes(count), payloads)
     answers, snapshot = first.apply(entries), first.snapshot()
     assert {bytes} == set(map(type, answers))
 

@@ -16,7 +16,7 @@ def test_all_rows_count_as_changed_by_a_recovery():
     survivor.do(Services.register_service, "n1", Service("web"))
     survivor.do(Keys.put, "a", b"1")
 
-    quorum.Replicated(survivor.state).after_recovery(first_index, 0)
+    quorum.lowlevel.Replicated(survivor.state).after_recovery(first_index, 0)
     copy = survivor.copy()
 
     assert b"1" == copy.read(Keys.get, "a").value.value

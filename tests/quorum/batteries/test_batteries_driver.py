@@ -8,8 +8,9 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import Members, MemoryNetwork, MemoryStorage, Replica, open_replica
+from quorum import Replica
 from quorum.batteries import Counter, LeaseLost, Lock, Locks, Queue, Value, hold, lead, wait_item
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 
 NAMES = ("ann", "bob", "cem")
 

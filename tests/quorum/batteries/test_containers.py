@@ -2,8 +2,9 @@
 
 from attrs import define, field
 
-from quorum import Members, MemoryStorage, TcpLinks, connect, open_replica
+from quorum import connect
 from quorum.batteries import Dict, Queue, Set
+from quorum.lowlevel import Members, MemoryStorage, TcpLinks, open_replica
 
 
 @define

@@ -11,8 +11,9 @@ from contextlib import closing, suppress
 import pytest
 import trio
 
-from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking, open_replica
+from quorum import aio, blocking
 from quorum.batteries import LeaseLost, Lock, Queue, election, hold, lead, leading, wait_item
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 from quorum.testing import open_cluster
 
 in_both_loops = pytest.mark.parametrize(

@@ -7,16 +7,9 @@ import queue
 import pytest
 import trio
 
-from quorum import (
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    Moment,
-    aio,
-    blocking,
-    open_replica,
-)
+from quorum import Moment, aio, blocking
 from quorum.batteries import LeaseLost, Lock, Locks, hold, leading
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 from quorum.testing import open_cluster
 
 both_kinds = pytest.mark.parametrize(("kind", "name"), [(Lock, None), (Locks, "pump")])

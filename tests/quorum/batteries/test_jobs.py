@@ -17,8 +17,7 @@ import trio
 from attrs import define, field
 from prometheus_client import CollectorRegistry
 
-from quorum import Members, MemoryNetwork, MemoryStorage, Moment, TcpLinks, aio, blocking
-from quorum import open_replica as open_in_trio
+from quorum import Moment, aio, blocking
 from quorum.batteries import Run, Schedules, every, job_worker
 from quorum.batteries.clock_vote import ClockVote
 from quorum.batteries.job_records import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
@@ -26,6 +25,8 @@ from quorum.batteries.job_scheduler import Scheduler
 from quorum.batteries.schedules import ATTEMPTS_MAX, Claim
 from quorum.cli.app import main
 from quorum.config import Config
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, TcpLinks
+from quorum.lowlevel import open_replica as open_in_trio
 from quorum.metrics import exported_jobs
 from quorum.testing import open_cluster
 

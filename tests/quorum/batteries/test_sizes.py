@@ -17,19 +17,12 @@ import pytest
 from attrs import define, field, frozen
 from pydantic import AnyUrl, BaseModel, Field, SecretBytes, SecretStr
 
-from quorum import (
-    Config,
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    command,
-    open_replica,
-    register_type,
-)
+from quorum import Config, command, register_type
 from quorum.batteries import Leases, Queue
 from quorum.batteries.leases import HISTORY_BYTES_MAX
 from quorum.batteries.sizes import size_of
 from quorum.core.messages import Entries
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 from quorum.objects.conversion import Form
 from quorum.objects.replicated_object import Replicated
 

@@ -18,8 +18,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import quorum
-from quorum import Replicated, command
+from quorum import command
 from quorum.batteries import Table
+from quorum.lowlevel import Replicated
 from quorum.machine.session_requests import command_request, open_request
 from quorum.objects import listeners
 from quorum.objects.as_json import select
@@ -154,7 +155,7 @@ def test_a_table_agrees_with_a_dict_and_reports_each_change(commands):
             with noting_reads() as topics:
                 before.append((query(table), topics))
         listener.changed.clear()
-        machine.apply(log(quorum.encode(Shop.write, changes, fails)))
+        machine.apply(log(quorum.lowlevel.encode(Shop.write, changes, fails)))
         if not fails:
             rows = {key: row for key, row in (rows | dict(changes)).items() if row}
         for (query, model), (result, topics) in zip(QUERIES, before, strict=True):
@@ -204,7 +205,7 @@ def test_an_inner_command_is_undone_alone_also_without_a_server():
 def test_an_exception_of_a_decorator_undoes_the_command():
     """For the caller, the command has raised."""
     machine = Replicated(Shop())
-    (result,) = machine.apply(log(quorum.encode(Shop.break_invariant)))
+    (result,) = machine.apply(log(quorum.lowlevel.encode(Shop.break_invariant)))
     assert "invariant" in result.reason
     assert not machine.state.orders
 
@@ -273,7 +274,7 @@ def open_shop(request):
     async def opened(kind=Shop):
         address, options = parts()
         async with (
-            quorum.open_replica("a", kind(), **options) as replica,
+            quorum.lowlevel.open_replica("a", kind(), **options) as replica,
             quorum.connect(address, kind) as client,
             trio.open_nursery() as nursery,
         ):
@@ -367,7 +368,7 @@ async def test_writes_go_on_while_a_server_that_cannot_fork_reads_its_tables(mon
     options["config"] = evolve(options["config"], fork=False)
     monkeypatch.setattr(Replicated, method, read_late)
     async with (
-        quorum.open_replica("a", large_shop(), **options) as shop,
+        quorum.lowlevel.open_replica("a", large_shop(), **options) as shop,
         trio.open_nursery() as nursery,
     ):
         await shop.do(Shop.close)
@@ -384,7 +385,7 @@ def test_a_copy_has_no_later_command_and_no_later_session():
     machine = with_sessions(Bazaar())
     machine.apply(log(open_request(7)))
     before, copy = machine.snapshot(), machine.quick_copy()
-    calls = quorum.encode(Shop.try_both), quorum.encode(Bazaar.hide, 1)
+    calls = quorum.lowlevel.encode(Shop.try_both), quorum.lowlevel.encode(Bazaar.hide, 1)
     machine.apply(log(*(command_request(7, at + 1, 1, call) for at, call in enumerate(calls))))
     assert copy is not None
     assert copy.snapshot() == before != machine.snapshot()
@@ -516,5 +517,7 @@ def test_a_dict_does_not_become_a_table_by_its_annotation():
         def clear(self) -> None:
             self.orders.clear()
 
-    with pytest.raises(quorum.MachineTooOld, match=r"`orders` .* add a field with the new type"):
+    with pytest.raises(
+        quorum.errors.MachineTooOld, match=r"`orders` .* add a field with the new type"
+    ):
         Replicated(Shop()).restore(Replicated(Former({0: Order("eva")})).snapshot())

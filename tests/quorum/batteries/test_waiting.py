@@ -13,19 +13,9 @@ from typing import Any
 import pytest
 import trio
 
-from quorum import (
-    Indeterminate,
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    Stopped,
-    TcpLinks,
-    aio,
-    blocking,
-    connect,
-    open_replica,
-)
+from quorum import Indeterminate, Stopped, aio, blocking, connect
 from quorum.batteries import LeaseLost, Lock, Queue, Value, hold, wait_item
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, TcpLinks, open_replica
 from quorum.testing import open_cluster
 
 NAMES = ("ann", "bob", "cem")

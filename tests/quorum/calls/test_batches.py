@@ -16,8 +16,9 @@ import trio
 from attrs import define, evolve, field
 
 import quorum
-from quorum import NOW, Entries, Moment, aio, blocking, command, encode
+from quorum import NOW, Moment, aio, blocking, command
 from quorum.calls import batches
+from quorum.lowlevel import Entries, encode
 from quorum.machine import sessions
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
@@ -130,7 +131,7 @@ async def opened(kind, **settings):
     address, options = parts()
     options["config"] = evolve(options["config"], **settings)
     async with (
-        quorum.open_replica("a", Notes(), **options) as replica,
+        quorum.lowlevel.open_replica("a", Notes(), **options) as replica,
         quorum.connect(address) as client,
     ):
         notes = replica if kind == "replica" else client
@@ -219,7 +220,7 @@ async def test_results_have_their_own_limits(kind, monkeypatch):
     async with opened(kind) as (notes, _):
         *fitting, large = await together(*[(notes.do, Notes.make, size) for size in sizes])
         assert tuple(map(len, fitting)) == sizes[:-1]
-        assert isinstance(large, quorum.AppliedWithoutResult)
+        assert isinstance(large, quorum.errors.AppliedWithoutResult)
         *fitting, large = await together(*[(notes.read, Notes.filler, size) for size in sizes])
         assert tuple(map(len, fitting)) == sizes[:-1]
         assert isinstance(large, bytes if kind == "replica" else ValueError)
@@ -324,7 +325,7 @@ async def test_a_batch_whose_reply_is_lost_is_applied_once(monkeypatch):
         await write(self, header, calls, answers)
         if len(calls) > 1 and not lost:
             lost.append(calls)
-            raise quorum.ProtocolError("cut by the test")
+            raise quorum.errors.ProtocolError("cut by the test")
 
     monkeypatch.setattr(service.Service, "_write", lossy)
     async with opened("client") as (notes, _):
@@ -389,7 +390,7 @@ async def test_an_answer_does_not_wait_for_a_later_query_of_its_batch(tmp_path, 
 
 async def test_a_batch_whose_replies_pile_up_is_repeated(tmp_path, monkeypatch, caplog):
     """The server closes the connection, and the callers get their results, not its error."""
-    flush, errors = Answers.flush, [quorum.ProtocolError("too many replies")]
+    flush, errors = Answers.flush, [quorum.errors.ProtocolError("too many replies")]
 
     async def flush_or_refuse(answers):
         if errors:
@@ -449,10 +450,13 @@ def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone(is_same_turn):
 
 def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
     """There is no leader until the second server starts."""
-    links, members = quorum.MemoryNetwork(), quorum.Members(["a", "b"])
+    links, members = quorum.lowlevel.MemoryNetwork(), quorum.lowlevel.Members(["a", "b"])
 
     def replica(name):
-        options: Any = {"storage": quorum.MemoryStorage(members=members), "links": links.link(name)}
+        options: Any = {
+            "storage": quorum.lowlevel.MemoryStorage(members=members),
+            "links": links.link(name),
+        }
         return blocking.open_replica(name, Notes(), config=parts()[1]["config"], **options)
 
     with replica("a") as notes:

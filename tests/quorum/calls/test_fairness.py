@@ -3,9 +3,10 @@
 import pytest
 import trio
 
-from quorum import Config, Unavailable, open_session
+from quorum import Config, Unavailable
 from quorum.batteries import Counter
 from quorum.errors import NotLeader
+from quorum.lowlevel import open_session
 from quorum.replica import replica as replica_module
 from quorum.testing import open_cluster
 

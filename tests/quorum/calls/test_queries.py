@@ -79,7 +79,10 @@ async def test_a_large_result_is_encoded_once_outside_the_loop(fork, monkeypatch
 
     address, options = parts()
     options["config"] = evolve(CONFIG, fork=fork)
-    async with quorum.open_replica("a", Shop(), **options), quorum.connect(address) as shop:
+    async with (
+        quorum.lowlevel.open_replica("a", Shop(), **options),
+        quorum.connect(address) as shop,
+    ):
         watch = shop.watch(Shop.listing)
         assert await anext(watch) == []
         await shop.do(Shop.add, 50)
@@ -105,7 +108,10 @@ async def test_no_command_changes_a_result_while_a_thread_copies_it(monkeypatch)
         may_end.set()
 
     monkeypatch.setattr(Query, "export", export_slowly)
-    async with quorum.open_replica("a", Shop(), **parts()[1]) as shop, trio.open_nursery() as calls:
+    async with (
+        quorum.lowlevel.open_replica("a", Shop(), **parts()[1]) as shop,
+        trio.open_nursery() as calls,
+    ):
         await shop.do(Shop.add, 50)
         calls.start_soon(write)
         assert await shop.read(Shop.listing) == ORDERS
@@ -143,7 +149,10 @@ async def test_watches_of_a_replica_compare_large_results_outside_the_loop(monke
         return order.total == other.total
 
     monkeypatch.setattr(Order, "__eq__", note_comparison)
-    async with quorum.open_replica("a", Shop(), **parts()[1]) as shop, trio.open_nursery() as tasks:
+    async with (
+        quorum.lowlevel.open_replica("a", Shop(), **parts()[1]) as shop,
+        trio.open_nursery() as tasks,
+    ):
         await shop.do(Shop.add, 50)
         watchers = Watchers(shop, tasks)
         seen = [watchers.follow(shop.watch(Shop.listing)) for _ in range(3)]
@@ -195,7 +204,10 @@ async def test_a_large_result_of_a_command_is_decoded_outside_the_loop(is_remote
         return decode(*arguments)
 
     address, options = parts()
-    async with quorum.open_replica("a", Shop(), **options) as own, quorum.connect(address) as other:
+    async with (
+        quorum.lowlevel.open_replica("a", Shop(), **options) as own,
+        quorum.connect(address) as other,
+    ):
         await own.do(Shop.add, 50)
         monkeypatch.setattr(commands.CommandMethod, method, cancel_and_decode)
         with scope:

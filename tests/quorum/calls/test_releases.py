@@ -14,32 +14,23 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import (
-    NOW,
-    ChangeRefused,
-    CommandMachine,
-    Config,
-    Entries,
-    Indeterminate,
-    MachineTooOld,
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    Moment,
-    NotLeader,
-    Replicated,
-    Sessions,
-    SnapshotFailed,
-    TcpLinks,
-    command,
-    connect,
-    migration,
-    open_replica,
-    open_server,
-)
+from quorum import NOW, Config, Indeterminate, Moment, command, connect, migration
 from quorum.batteries import Value
 from quorum.calls.releases import POLL_SECONDS
 from quorum.calls.retry import retry
+from quorum.errors import ChangeRefused, MachineTooOld, NotLeader, SnapshotFailed
+from quorum.lowlevel import (
+    CommandMachine,
+    Entries,
+    Members,
+    MemoryNetwork,
+    MemoryStorage,
+    Replicated,
+    Sessions,
+    TcpLinks,
+    open_replica,
+    open_server,
+)
 from quorum.machine import session_snapshot
 from quorum.objects.commands import command_of
 from quorum.objects.object_snapshot import _split_number, plain_fields

@@ -7,17 +7,9 @@ from random import Random
 import pytest
 import trio
 
-from quorum import (
-    CommandFailed,
-    Indeterminate,
-    NotLeader,
-    Overloaded,
-    SessionExpired,
-    Stopped,
-    Superseded,
-    Unavailable,
-)
+from quorum import CommandFailed, Indeterminate, Stopped, Unavailable
 from quorum.calls.retry import FinalError, retry
+from quorum.errors import NotLeader, Overloaded, SessionExpired, Superseded
 
 
 def attempts(*outcomes):

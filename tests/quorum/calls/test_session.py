@@ -9,30 +9,20 @@ from random import Random
 import pytest
 import trio
 
-from quorum import (
-    ChangeRefused,
-    CommandFailed,
+from quorum import CommandFailed, Config, ConfigError, Indeterminate, Server, Stopped, Unavailable
+from quorum.calls.session import LazySession
+from quorum.config import tuned
+from quorum.errors import ChangeRefused, NotLeader, Overloaded, SessionExpired, Superseded
+from quorum.lowlevel import (
     CommandMachine,
-    Config,
-    ConfigError,
     Failed,
-    Indeterminate,
     Members,
     MemoryNetwork,
     MemoryStorage,
-    NotLeader,
-    Overloaded,
-    Server,
-    SessionExpired,
     Sessions,
-    Stopped,
-    Superseded,
-    Unavailable,
     open_server,
     open_session,
 )
-from quorum.calls.session import LazySession
-from quorum.config import tuned
 from quorum.machine.session_requests import Request, command_request, new_session_id, parse
 
 NAMES = ("ann", "bob", "cem")

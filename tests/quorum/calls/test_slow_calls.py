@@ -66,13 +66,13 @@ def _no_earlier_runs():
 def parts(directory=None):
     """Return the address and the options of a single server."""
     (port,) = free_ports(1)
-    members = quorum.Members(["a"], addresses=[("a", f"127.0.0.1:{port}")])
+    members = quorum.lowlevel.Members(["a"], addresses=[("a", f"127.0.0.1:{port}")])
     storage = (
-        quorum.JournalStorage(directory, node="a", cluster="test", members=members)
+        quorum.lowlevel.JournalStorage(directory, node="a", cluster="test", members=members)
         if directory
-        else quorum.MemoryStorage(members=members)
+        else quorum.lowlevel.MemoryStorage(members=members)
     )
-    links = quorum.TcpLinks("a", "test", listen=("127.0.0.1", port))
+    links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", port))
     return f"127.0.0.1:{port}", {"storage": storage, "links": links, "config": CONFIG}
 
 
@@ -81,7 +81,7 @@ async def sales(directory, seconds=60):
     """Yield a replica, whose calls may take so long, and a patient client."""
     address, options = parts(directory)
     async with (
-        quorum.open_replica("a", Sales(), timeout=seconds, **options) as replica,
+        quorum.lowlevel.open_replica("a", Sales(), timeout=seconds, **options) as replica,
         quorum.connect(address, timeout=60) as client,
     ):
         await client.do(Sales.add, "red", 1)
@@ -123,7 +123,7 @@ async def test_a_slow_migration_is_not_rehearsed_again_and_again(tmp_path):
 
     address, options = parts(tmp_path)
     async with (
-        quorum.open_replica("a", NextSales(), **options),
+        quorum.lowlevel.open_replica("a", NextSales(), **options),
         quorum.connect(address, timeout=60) as client,
         trio.open_nursery() as calls,
     ):

@@ -58,7 +58,7 @@ def open_shop(request):
     async def opened():
         address, options = parts()
         async with (
-            quorum.open_replica("a", Shop(), **options) as replica,
+            quorum.lowlevel.open_replica("a", Shop(), **options) as replica,
             quorum.connect(address, Shop) as client,
             trio.open_nursery() as nursery,
         ):
@@ -194,7 +194,7 @@ async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
         raise quorum.Unavailable("no leader answers")
 
     async with (
-        quorum.open_replica("a", Shop(), **options) as replica,
+        quorum.lowlevel.open_replica("a", Shop(), **options) as replica,
         quorum.connect(address) as client,
         trio.open_nursery() as nursery,
     ):

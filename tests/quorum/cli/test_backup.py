@@ -11,9 +11,10 @@ import trio
 from attrs import define, field
 
 import quorum
-from quorum import Members, MemoryStorage, backup
+from quorum import backup
 from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
 from quorum.cli.app import main
+from quorum.lowlevel import Members, MemoryStorage
 from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
@@ -36,8 +37,10 @@ def parts(app):
 
 @asynccontextmanager
 async def serve(storage, port, kind=App):
-    links = quorum.TcpLinks("n1", "test", listen=("127.0.0.1", port), config=QUICK)
-    async with quorum.open_replica("n1", kind(), storage=storage, links=links, config=QUICK) as app:
+    links = quorum.lowlevel.TcpLinks("n1", "test", listen=("127.0.0.1", port), config=QUICK)
+    async with quorum.lowlevel.open_replica(
+        "n1", kind(), storage=storage, links=links, config=QUICK
+    ) as app:
         await app.server.wait_leader()
         yield app
 
@@ -159,7 +162,7 @@ def test_versions_leap_wherever_their_objects_are_stored():
     class Settings(App):
         values: dict[str, Value[int]] = field(factory=lambda: {"a": Value()})
 
-    machine = quorum.Replicated(Settings())
+    machine = quorum.lowlevel.Replicated(Settings())
     machine.after_recovery(100, 0)
     assert 100 == machine.state.values["a"].version == machine.state.value.version
 
@@ -174,7 +177,7 @@ def test_a_recovery_hides_the_context_of_decimal():
         def _after_recovery(self, at):
             self.share /= 3
 
-    machine = quorum.Replicated(Share())
+    machine = quorum.lowlevel.Replicated(Share())
     with localcontext(prec=2):
         machine.after_recovery(100, 0)
     assert Decimal(1) / 3 == machine.state.share
@@ -189,12 +192,12 @@ async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):
             return await cluster.servers["n1"].propose(command)
 
         revision = await parts(cluster.replicas["n1"])[0].do(Leases.put, "a", "")
-        async with quorum.open_session(propose) as session:
+        async with quorum.lowlevel.open_session(propose) as session:
             await cluster.stop("n1")
             await recover(cluster.storages["n1"], ALONE)
             autojump_clock.autojump_threshold = 0.05  # threads restore the state
             await cluster.start("n1")
-            with pytest.raises(quorum.SessionExpired):
+            with pytest.raises(quorum.errors.SessionExpired):
                 await session.propose(b"")
         with pytest.raises(ChangesLost):
             await anext(Changes(parts(cluster.replicas["n1"])[0], after=revision))
@@ -317,7 +320,7 @@ def test_a_recovery_revokes_the_tokens_in_the_backup():
     """Their holders may have lost the lock since."""
     locks = Locks()
     token, _ = locks.acquire("pump", "ann", 60.0, quorum.Moment(5, 0.0))
-    quorum.Replicated(locks).after_recovery(1000, 1000)
+    quorum.lowlevel.Replicated(locks).after_recovery(1000, 1000)
     assert not locks.renew("pump", token, 60.0, quorum.Moment(1001, 2.0))
     assert (0, 58.0) == locks.acquire("pump", "bob", 60.0, quorum.Moment(1002, 2.0))
 
@@ -366,7 +369,7 @@ async def test_the_commands_save_and_restore_a_state_of_several_parts(tmp_path, 
     assert "already has data" in capsys.readouterr().err
 
     for _ in range(2):  # the second start finds the recovery complete
-        storage = quorum.JournalStorage(data, node="n1", cluster="test", members=ALONE)
+        storage = quorum.lowlevel.JournalStorage(data, node="n1", cluster="test", members=ALONE)
         async with serve(storage, 0) as app:
             assert large == await parts(app)[1].read(Value.get)
 

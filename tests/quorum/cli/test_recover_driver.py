@@ -6,8 +6,8 @@ import shutil
 
 import trio
 
-from quorum import JournalStorage, Members
 from quorum.cli.app import main
+from quorum.lowlevel import JournalStorage, Members
 
 
 async def test_one_of_three_goes_on_and_is_joined_by_new_servers(real_cluster, tmp_path):

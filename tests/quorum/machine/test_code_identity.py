@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from quorum import Replicated
 from quorum.batteries import Counter
+from quorum.lowlevel import Replicated
 from quorum.objects.replicated_object import identity_of_object
 
 USERS = """

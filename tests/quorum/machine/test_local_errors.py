@@ -13,17 +13,9 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import (
-    CommandFailed,
-    CommandMachine,
-    Entries,
-    Failed,
-    MachineFailed,
-    Members,
-    Replicated,
-    command,
-    migration,
-)
+from quorum import CommandFailed, command, migration
+from quorum.errors import MachineFailed
+from quorum.lowlevel import CommandMachine, Entries, Failed, Members, Replicated
 from quorum.machine.state_machine import WithoutResult
 from quorum.objects.commands import encode
 from quorum.testing import Cluster, open_cluster

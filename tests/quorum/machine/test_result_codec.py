@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum import Failed, WithoutResult
+from quorum.lowlevel import Failed, WithoutResult
 from quorum.machine.result_codec import DEPTH_MAX, decode, encode
 
 KEYS = st.none() | st.booleans() | st.integers() | st.text() | st.binary()

@@ -12,8 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum import CommandMachine, ConfigError, Entries, Failed, WithoutResult
+from quorum import ConfigError
 from quorum.core import Entry, Kind
+from quorum.lowlevel import CommandMachine, Entries, Failed, WithoutResult
 from quorum.machine.session_requests import (
     MAGIC,
     close_request,

@@ -6,8 +6,8 @@ from random import Random
 
 import trio
 
-from quorum import TcpLinks
 from quorum.core.messages import ANONYMOUS
+from quorum.lowlevel import TcpLinks
 from quorum.storage.memory_storage import MemoryIncoming
 
 

@@ -7,7 +7,8 @@ from functools import cached_property
 
 import pytest
 
-from quorum import Config, MemoryNetwork, TcpLinks
+from quorum import Config
+from quorum.lowlevel import MemoryNetwork, TcpLinks
 from quorum.net import wire
 from quorum.net.memory import MemoryLink
 from quorum.testing import LINK_CHECKS

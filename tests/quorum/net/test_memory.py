@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorum import MemoryNetwork
 from quorum.core.effects import Send
 from quorum.core.messages import ANONYMOUS, InstallSnapshot, SnapshotMark, TimeoutNow
+from quorum.lowlevel import MemoryNetwork
 from quorum.storage.memory_storage import MemoryIncoming, MemorySnapshot
 
 

@@ -6,9 +6,10 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import Config, Members
+from quorum import Config
 from quorum.core.effects import Send
 from quorum.core.messages import AppendEntries, Entries, TimeoutNow
+from quorum.lowlevel import Members
 from quorum.net import peer as peers
 from quorum.net import tcp
 from quorum.net.connection import RECEIVING, Connection, greet

@@ -13,17 +13,7 @@ import trio
 import trio.testing
 from attrs import evolve
 
-from quorum import (
-    Config,
-    ConfigError,
-    JournalStorage,
-    Members,
-    MemoryStorage,
-    ProtocolError,
-    TcpLinks,
-    WrongCluster,
-    open_server,
-)
+from quorum import Config, ConfigError
 from quorum.config import tuned
 from quorum.core.effects import Send
 from quorum.core.messages import (
@@ -35,6 +25,8 @@ from quorum.core.messages import (
     SnapshotMark,
     TimeoutNow,
 )
+from quorum.errors import ProtocolError, WrongCluster
+from quorum.lowlevel import JournalStorage, Members, MemoryStorage, TcpLinks, open_server
 from quorum.net import connection, peer
 from quorum.net import snapshot_transfer as transfer
 from quorum.net import tcp as links

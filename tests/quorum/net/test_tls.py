@@ -15,9 +15,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from quorum import ConfigError, ProtocolError, TcpLinks, Tls
+from quorum import ConfigError, Tls
 from quorum.core.effects import Send
 from quorum.core.messages import InstallSnapshot, SnapshotMark, TimeoutNow
+from quorum.errors import ProtocolError
+from quorum.lowlevel import TcpLinks
 from quorum.net import tcp as links
 from quorum.net.connection import greet
 from quorum.net.framing import MAGIC, frame

@@ -27,18 +27,11 @@ from pydantic import (
     field_validator,
 )
 
-from quorum import (
-    AppliedWithoutResult,
-    ConfigError,
-    MachineFailed,
-    MachineTooOld,
-    Replicated,
-    command,
-    encode,
-    register_type,
-)
+from quorum import ConfigError, command, register_type
 from quorum.batteries import Set
 from quorum.core.messages import Entries
+from quorum.errors import AppliedWithoutResult, MachineFailed, MachineTooOld
+from quorum.lowlevel import Replicated, encode
 from quorum.machine.state_machine import succeeded
 from quorum.objects.cattrs_types import CONVERTER
 from quorum.objects.commands import NotUpgraded, command_of

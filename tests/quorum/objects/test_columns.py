@@ -20,7 +20,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
 
-from quorum import ConfigError, MachineTooOld, command, register_type
+from quorum import ConfigError, command, register_type
+from quorum.errors import MachineTooOld
 from quorum.objects.active_schema import ActiveSchema, encode_schemas
 from quorum.objects.column_format import plain_of
 from quorum.objects.columns import LEVELS_MAX, Columns

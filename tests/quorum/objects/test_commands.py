@@ -10,8 +10,9 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import NOW, Moment, Replicated, command, encode, migration
+from quorum import NOW, Moment, command, migration
 from quorum.batteries import Counter, Leases, Locks
+from quorum.lowlevel import Replicated, encode
 from quorum.testing import open_cluster
 from tests.quorum.objects.test_replicated_object import log
 

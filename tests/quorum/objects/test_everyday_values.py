@@ -12,8 +12,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from attrs import Factory, define
 
-from quorum import Replicated, command
+from quorum import command
 from quorum.batteries import Dict
+from quorum.lowlevel import Replicated
 from quorum.machine.state_machine import succeeded
 from quorum.objects.commands import command_of
 from quorum.testing import open_cluster

@@ -48,9 +48,9 @@ def at_caller(error, change=lambda data: data):
 
 async def test_do_raises_the_exception_of_the_command(autojump_clock):
     """It has its arguments and attributes, and the text of a `CommandFailed`."""
-    item, links = UUID(int=1), quorum.MemoryNetwork().link("a")
-    storage = quorum.MemoryStorage(members=quorum.Members(["a"]))
-    async with quorum.open_replica("a", Shop(), storage=storage, links=links) as shop:
+    item, links = UUID(int=1), quorum.lowlevel.MemoryNetwork().link("a")
+    storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))
+    async with quorum.lowlevel.open_replica("a", Shop(), storage=storage, links=links) as shop:
         with pytest.raises(SoldOut, match=f"^SoldOut: {item} is sold out$") as caught:
             await shop.do(Shop.order, item)
 

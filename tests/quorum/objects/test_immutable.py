@@ -49,7 +49,7 @@ async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monke
     monkeypatch.setattr(CommandMethod, "encode_query_answer", counted)
     address, options = parts(None)
     async with (
-        quorum.open_replica("a", Book(), **options) as replica,
+        quorum.lowlevel.open_replica("a", Book(), **options) as replica,
         quorum.connect(address, Book) as client,
     ):
         await client.do(Book.write, Page(("one",)))

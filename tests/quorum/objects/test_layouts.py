@@ -22,7 +22,8 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, create_model
 from typing_extensions import TypedDict
 
-from quorum import Replicated, command
+from quorum import command
+from quorum.lowlevel import Replicated
 from quorum.objects.active_schema import ActiveSchema, encode_schemas
 from quorum.objects.column_digest import digest_of
 from quorum.objects.column_format import column_of, plain_of

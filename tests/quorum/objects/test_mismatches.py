@@ -17,9 +17,11 @@ from uuid import UUID
 import pytest
 from pydantic import BaseModel
 
-from quorum import Replicated, SnapshotFailed, blocking, command
+from quorum import blocking, command
 from quorum.cli.app import main
 from quorum.core.messages import Entries
+from quorum.errors import SnapshotFailed
+from quorum.lowlevel import Replicated
 from quorum.machine.state_machine import WithoutResult
 from quorum.metrics import ServerCollector
 from quorum.objects.commands import CommandMethod, command_of, encode

@@ -13,7 +13,8 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import Config, ConfigError, SnapshotFailed, command
+from quorum import Config, ConfigError, command
+from quorum.errors import SnapshotFailed
 from quorum.machine.state_machine import snapshot_bytes
 from quorum.objects.commands import ARGUMENT_DEPTH_MAX, encode
 from quorum.objects.replicated_object import Replicated

@@ -12,7 +12,8 @@ import cbor2
 import pytest
 from attrs import define, field, frozen
 
-from quorum import Entries, Replicated, batteries, command
+from quorum import batteries, command
+from quorum.lowlevel import Entries, Replicated
 from quorum.machine.state_machine import snapshot_bytes
 from quorum.objects.commands import encode
 from quorum.objects.shared_objects import share, shared_places

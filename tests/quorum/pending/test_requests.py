@@ -10,11 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import wait_all_tasks_blocked
 
-from quorum import Config, Entries, Indeterminate, Members, NotLeader, Stopped, Superseded
+from quorum import Config, Indeterminate, Stopped
 from quorum.config import tuned
 from quorum.core.effects import Refusal, Refuse
 from quorum.core.events import MembersProposed, Proposed, ReadRequested, TransferRequested
 from quorum.core.messages import Kind
+from quorum.errors import NotLeader, Superseded
+from quorum.lowlevel import Entries, Members
 from quorum.pending import requests as pending_module
 from quorum.pending.futures import stopped
 from quorum.trio.futures import PendingTasks

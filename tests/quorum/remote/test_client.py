@@ -71,15 +71,21 @@ class Servers:
         self.replicas, self.links, self.scopes, self._nursery = {}, {}, {}, nursery
 
     async def start(self, names, *, join=False, tls=None):
-        first = quorum.Members(names, addresses=[(name, self.at[name]) for name in names])
+        first = quorum.lowlevel.Members(names, addresses=[(name, self.at[name]) for name in names])
         for name in names:
-            await self._nursery.start(self._serve, name, quorum.Members() if join else first, tls)
+            await self._nursery.start(
+                self._serve, name, quorum.lowlevel.Members() if join else first, tls
+            )
 
     async def _serve(self, name, first, tls, task_status):
-        links = quorum.TcpLinks(name, "test", listen=("127.0.0.1", self.ports[name]), tls=tls)
+        links = quorum.lowlevel.TcpLinks(
+            name, "test", listen=("127.0.0.1", self.ports[name]), tls=tls
+        )
         self.links[name] = links
-        storage = quorum.MemoryStorage(members=first)
-        opening = quorum.open_replica(name, App(), storage=storage, links=links, config=CONFIG)
+        storage = quorum.lowlevel.MemoryStorage(members=first)
+        opening = quorum.lowlevel.open_replica(
+            name, App(), storage=storage, links=links, config=CONFIG
+        )
         with trio.CancelScope() as self.scopes[name]:
             async with opening as self.replicas[name]:
                 task_status.started()
@@ -179,7 +185,7 @@ async def test_a_client_of_another_release_gets_no_converted_results(servers):
     await servers.start("a")
     async with quorum.connect([servers.at["a"]]) as client:
         await client.do(App.add, 4)
-        with pytest.raises(quorum.AppliedWithoutResult, match="None would arrive as 'None'"):
+        with pytest.raises(quorum.errors.AppliedWithoutResult, match="None would arrive as 'None'"):
             await client.do(Older.divide, 2)
         with pytest.raises(TypeError, match=r"0\.5 would arrive as 0"):
             await client.read(Older.inverse)
@@ -242,7 +248,7 @@ async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypa
         result = await perform(self, request, *more)
         if request[0] in ("open_session", "propose", "change") and request[:4] not in cut:
             cut.append(request[:4])
-            raise quorum.ProtocolError("cut by the test")
+            raise quorum.errors.ProtocolError("cut by the test")
         return result
 
     monkeypatch.setattr(service.Service, "_perform", lossy)

@@ -86,7 +86,7 @@ def notes(vault):
 async def open_vault(kind=Vault, directory=None):
     address, options = parts(directory)
     async with (
-        quorum.open_replica("a", new_vault(kind), **options) as replica,
+        quorum.lowlevel.open_replica("a", new_vault(kind), **options) as replica,
         quorum.connect(address, Vault) as client,
     ):
         await replica.part(notes).do(Table.put, "eva", "hello")
@@ -202,7 +202,7 @@ async def test_the_greeting_does_not_quote_a_value_that_cannot_be_saved():
     """Each client gets it."""
     async with open_vault() as (replica, client):
         await replica.do(Vault.spoil)
-        with pytest.raises(quorum.SnapshotFailed):
+        with pytest.raises(quorum.errors.SnapshotFailed):
             await replica.server.take_snapshot()
         await client.status()
         greeting = client._shared.driver._core._current.greeting
@@ -283,7 +283,7 @@ async def test_a_class_that_checks_nobody_needs_no_barrier(monkeypatch):
     """It is still asked about each call, and still knows its callers."""
     address, options = parts(None)
     async with (
-        quorum.open_replica("a", Door(), **options) as replica,
+        quorum.lowlevel.open_replica("a", Door(), **options) as replica,
         quorum.connect(address, Door) as client,
     ):
         await client.do(Door.enter)
@@ -321,7 +321,7 @@ async def test_a_denied_repetition_does_not_claim_that_nothing_was_written(monke
     async def lose_reply(*args):
         await write(*args)
         monkeypatch.setattr(service.Service, "_write", write)
-        raise quorum.ProtocolError("cut by the test")
+        raise quorum.errors.ProtocolError("cut by the test")
 
     async with open_vault() as (_, client):
         monkeypatch.setattr(service.Service, "_write", lose_reply)
@@ -347,7 +347,7 @@ def test_a_guarded_field_is_refused():
         vault: Vault = field(factory=Vault)
 
     with pytest.raises(quorum.ConfigError, match="derive App from"):
-        quorum.Replicated(App())
+        quorum.lowlevel.Replicated(App())
 
 
 def test_tokens_and_ages_in_threads():
@@ -384,16 +384,16 @@ def test_tokens_and_ages_in_asyncio():
 @define
 class LoggingVault(Vault):
     def _allows(self, call: Call) -> bool:
-        quorum.attachment().append((call.method.__name__, call.host))
+        quorum.lowlevel.attachment().append((call.method.__name__, call.host))
         return True
 
     def _allows_operator(self, caller: str, host: str) -> bool:
-        quorum.attachment().append(("operator", host))
+        quorum.lowlevel.attachment().append(("operator", host))
         return self._is_operator(caller)
 
     @command
     def surroundings(self) -> tuple[bool, str]:
-        return quorum.attachment() is not None, current_call().host
+        return quorum.lowlevel.attachment() is not None, current_call().host
 
 
 async def test_checks_get_the_host_and_the_attachment_but_commands_do_not():
@@ -401,7 +401,7 @@ async def test_checks_get_the_host_and_the_attachment_but_commands_do_not():
     address, options = parts(None)
     log: list[tuple[str, str]] = []
     async with (
-        quorum.open_replica("a", new_vault(LoggingVault), **options) as replica,
+        quorum.lowlevel.open_replica("a", new_vault(LoggingVault), **options) as replica,
         quorum.connect(address, LoggingVault) as client,
     ):
         replica.attach(log)

@@ -39,7 +39,7 @@ def test_clients_of_threads_and_of_asyncio_use_the_transport(folder):
     """No name is looked up, and a server that is not there is passed over."""
     servers = ["a:0", "gone:0"]
     dial = partial(EXAMPLE["open_stream"], folder, EXAMPLE["CLIENT"])
-    storage = quorum.MemoryStorage(members=quorum.Members(["a"]))
+    storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))
     links = EXAMPLE["UnixLink"](folder, "a")
 
     async def watch():

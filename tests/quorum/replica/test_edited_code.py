@@ -9,19 +9,12 @@ import pytest
 import trio
 from attrs import define, field, make_class
 
-from quorum import (
-    JournalStorage,
-    MachineFailed,
-    Members,
-    MemoryStorage,
-    QuorumError,
-    Replicated,
-    StateDiffers,
-    command,
-)
+from quorum import QuorumError, command
 from quorum.batteries import Counter
 from quorum.cli.app import main
+from quorum.errors import MachineFailed, StateDiffers
 from quorum.health import NOT_COMPARED, check
+from quorum.lowlevel import JournalStorage, Members, MemoryStorage, Replicated
 from quorum.metrics import ServerCollector
 from quorum.testing import Cluster
 from quorum.trio.backup_file import open_backup

@@ -3,9 +3,10 @@
 import trio
 from attrs import define, field
 
-from quorum import NOW, Moment, Replicated, command, migration
+from quorum import NOW, Moment, command, migration
 from quorum.calls.releases import encode_at_once
 from quorum.core.messages import Entries, Kind
+from quorum.lowlevel import Replicated
 from quorum.objects.batch_format import join_calls
 from quorum.objects.commands import command_of, encode
 from quorum.objects.replicated_object import Write

@@ -25,9 +25,9 @@ def only(protocol, part):
 
 
 async def run_counter(name, link, founders, *, task_status, **options):
-    storage = quorum.MemoryStorage(members=quorum.Members(founders))
+    storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(founders))
     with trio.CancelScope() as scope:
-        async with quorum.open_replica(
+        async with quorum.lowlevel.open_replica(
             name, Counter(), storage=storage, links=link, **options
         ) as it:
             task_status.started((it, scope))
@@ -37,7 +37,7 @@ async def run_counter(name, link, founders, *, task_status, **options):
 @pytest.mark.parametrize("seed", range(15))
 async def test_a_sole_founder_with_a_new_disk_rejoins(seed, nursery, autojump_clock):
     """It was the leader, so the others call it only after their election timeouts."""
-    network, random = quorum.MemoryNetwork(), Random(seed)
+    network, random = quorum.lowlevel.MemoryNetwork(), Random(seed)
 
     async def start(name, founders=()):
         config = evolve(quorum.Config.wan(), campaign_at_start=bool(founders))  # it is the quickest
@@ -60,7 +60,7 @@ async def test_a_sole_founder_with_a_new_disk_rejoins(seed, nursery, autojump_cl
 
 async def test_concurrent_calls_keep_the_size_of_messages(nursery, autojump_clock):
     """Their batches must not grow into commands that are above `message_bytes_max`."""
-    network, names, counters, sizes = quorum.MemoryNetwork(), ["ann", "bob"], [], []
+    network, names, counters, sizes = quorum.lowlevel.MemoryNetwork(), ["ann", "bob"], [], []
 
     def send(name, sends):
         sizes.extend(len(wire.encode(each.message)) for each in sends)
@@ -81,24 +81,26 @@ async def test_concurrent_calls_keep_the_size_of_messages(nursery, autojump_cloc
 
 
 def open_alone(state, storage):
-    return quorum.open_replica("a", state, storage=storage, links=quorum.MemoryNetwork().link("a"))
+    return quorum.lowlevel.open_replica(
+        "a", state, storage=storage, links=quorum.lowlevel.MemoryNetwork().link("a")
+    )
 
 
 async def test_edited_code_does_not_replay_old_commands(autojump_clock):
     """The server refuses to start after a crash, as it does on our own storage."""
-    storage = only(Storage, quorum.MemoryStorage(members=quorum.Members(["a"])))
+    storage = only(Storage, quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"])))
     async with open_alone(OLD(), storage) as users:
         await users.do(OLD.add, "eva")
         simulate_crash(users.server)
 
-    with pytest.raises(quorum.MachineFailed):
+    with pytest.raises(quorum.errors.MachineFailed):
         async with open_alone(SUFFIXED(), storage):
             pass
 
 
 async def test_no_server_starts_on_an_incomplete_storage():
     """A storage that was written for 0.5 may lack these."""
-    storage = only(Storage, quorum.MemoryStorage())
+    storage = only(Storage, quorum.lowlevel.MemoryStorage())
     del storage.is_full, storage.sync_applied
 
     with pytest.raises(quorum.ConfigError, match="lacks is_full, sync_applied"):

@@ -8,21 +8,9 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import (
-    NOW,
-    AppliedWithoutResult,
-    CommandFailed,
-    Config,
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    Moment,
-    Replica,
-    Stopped,
-    Unavailable,
-    command,
-    open_replica,
-)
+from quorum import NOW, CommandFailed, Config, Moment, Replica, Stopped, Unavailable, command
+from quorum.errors import AppliedWithoutResult
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 
 NAMES = ("ann", "bob", "cem")
 

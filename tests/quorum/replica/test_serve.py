@@ -9,10 +9,10 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from quorum import Config, ConfigError, StorageError, aio, blocking, serve
+from quorum import Config, ConfigError, aio, blocking, serve
 from quorum.batteries import Counter
 from quorum.cli.app import main
-from quorum.errors import AlreadyFounded
+from quorum.errors import AlreadyFounded, StorageError
 from quorum.health import check
 from quorum.storage.journal_storage import JournalStorage
 from quorumkit import free_ports

@@ -43,7 +43,7 @@ async def test_all_servers_have_the_same_join_and_one_is_initialized(site, caplo
     """The operator learns of `init` after the first start, and runs it on too many machines."""
     await start(site, "n1", "n2")
     await wait_until(lambda: "quorum init" in caplog.text)
-    with pytest.raises(quorum.StorageError, match="stop it first"):
+    with pytest.raises(quorum.errors.StorageError, match="stop it first"):
         quorum.init(site.home / "n1")
     await site.stop("n1")
     for name in ("n1", "n3"):
@@ -54,7 +54,7 @@ async def test_all_servers_have_the_same_join_and_one_is_initialized(site, caplo
     assert not list(site.home.glob(f"*/{INIT_FILE}"))
 
     await site.stop(*NAMES)
-    with pytest.raises(quorum.AlreadyFounded):
+    with pytest.raises(quorum.errors.AlreadyFounded):
         quorum.init(site.home / "n2")
     await start(site, "n1", disk="empty")
     assert site.running["n1"].server.statistics().members.voters == ()
@@ -150,8 +150,10 @@ async def test_a_client_is_not_ready_while_its_own_server_is_not(site, monkeypat
 
 def test_an_old_disk_stops_if_one_seed_has_the_restored_cluster():
     """That cluster is still the smaller one, and another old server answers too."""
-    old = quorum.Members(voters=("a", "b", "c"), cluster_id="5d41402abc4b2a76")
-    restored = quorum.Members(voters=("c",), cluster_id=recovered_id(old.cluster_id, 1 << 50))
+    old = quorum.lowlevel.Members(voters=("a", "b", "c"), cluster_id="5d41402abc4b2a76")
+    restored = quorum.lowlevel.Members(
+        voters=("c",), cluster_id=recovered_id(old.cluster_id, 1 << 50)
+    )
     answers = {("b", 1): Mock(Greeting, members=old), ("c", 1): Mock(Greeting, members=restored)}
     with pytest.raises(quorum.ConfigError, match=restored.cluster_id):
         joining._compare(old, dict(answers))

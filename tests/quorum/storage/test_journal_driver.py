@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorum import JournalStorage, MemoryNetwork, StorageError, open_server
 from quorum.config import tuned
+from quorum.errors import StorageError
+from quorum.lowlevel import JournalStorage, MemoryNetwork, open_server
 
 
 @pytest.mark.long

@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 from attrs import define, field
 
-from quorum import MachineFailed, Replicated, StateMachine, command
+from quorum import command
+from quorum.errors import MachineFailed
+from quorum.lowlevel import Replicated, StateMachine
 from quorum.objects.commands import encode
 from quorum.testing import check_machine
 

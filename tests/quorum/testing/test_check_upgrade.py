@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 from attrs import Factory, define, field, make_class
 
-from quorum import MachineFailed, command, encode, former_fields, migration
+from quorum import command, former_fields, migration
 from quorum.batteries import Lock
+from quorum.errors import MachineFailed
+from quorum.lowlevel import encode
 from quorum.testing import check_upgrade
 
 NUMBERS = count()

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorum import MachineFailed, MemoryNetwork
+from quorum.errors import MachineFailed
+from quorum.lowlevel import MemoryNetwork
 from quorum.testing import open_cluster
 from tests.quorum.conftest import Journal
 

@@ -10,10 +10,10 @@ import trio
 import trustme
 
 import quorum
-from quorum import Members
 from quorum.backup import restore
 from quorum.batteries import Counter
 from quorum.cli.app import main
+from quorum.lowlevel import Members
 from quorum.net.announcer import Announcer
 from quorum.trio.addresses import POLL_SECONDS
 from tests.quorum.trio.site import NAMES, QUICK, Site
@@ -142,7 +142,7 @@ async def test_a_backup_is_restored_at_another_address(site):
     await site.found()
     await site.running["n1"].server.backup(site.home / "backup")
     await site.stop(*NAMES)
-    storage = quorum.JournalStorage(site.home / "restored", node="n1", cluster="counter")
+    storage = quorum.lowlevel.JournalStorage(site.home / "restored", node="n1", cluster="counter")
     await restore(site.home / "backup", storage, Members(voters=["n1"]))
     first, second, _ = site.free
 
@@ -157,7 +157,7 @@ async def test_status_does_not_count_on_followers_that_reach_only_the_leader(
     site, monkeypatch, capsys
 ):
     """All three are ready, but a firewall would keep n2 and n3 from electing another leader."""
-    introduce = quorum.TcpLinks._introduce
+    introduce = quorum.lowlevel.TcpLinks._introduce
 
     async def firewall(links, name, *arguments):
         if {links.id, name} == {"n2", "n3"}:
@@ -176,7 +176,7 @@ async def test_status_does_not_count_on_followers_that_reach_only_the_leader(
 
     await site.found()
     await site.stop("n3")
-    monkeypatch.setattr(quorum.TcpLinks, "_introduce", firewall)
+    monkeypatch.setattr(quorum.lowlevel.TcpLinks, "_introduce", firewall)
     await site.start("n3")
     await wait_for_status("no connection with n2", "can lose 0 servers")
 

@@ -10,9 +10,10 @@ import pytest
 import trio
 
 import quorum
-from quorum import CommandMachine, Overloaded, Sessions
 from quorum.batteries import Value
 from quorum.config import tuned
+from quorum.errors import Overloaded
+from quorum.lowlevel import CommandMachine, Sessions
 from quorum.machine import sessions
 from quorum.machine.session_requests import close_request, command_request, open_request
 from quorum.machine.state_machine import WithoutResult, snapshot_bytes
@@ -102,10 +103,13 @@ async def test_the_buffers_of_all_clients_are_limited(nursery, monkeypatch, capl
 
 async def test_waiting_watchers_keep_no_copy_of_their_answer():
     """Otherwise a server would need the size of the value for each of them."""
-    size, links = 200_000, quorum.TcpLinks("a", "test", listen=("127.0.0.1", 0), bootstrap_wait=0)
-    storage = quorum.MemoryStorage(members=quorum.Members(voters=("a",)))
+    size, links = (
+        200_000,
+        quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0), bootstrap_wait=0),
+    )
+    storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(voters=("a",)))
     async with (
-        quorum.open_replica("a", Value[bytes](), storage=storage, links=links),
+        quorum.lowlevel.open_replica("a", Value[bytes](), storage=storage, links=links),
         quorum.connect([links.address]) as client,
         trio.open_nursery() as nursery,
     ):

@@ -13,21 +13,13 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import (
-    CommandFailed,
-    CommandMachine,
-    Config,
-    Members,
-    Replicated,
-    Sessions,
-    StateDiffers,
-    command,
-    open_replica,
-)
+from quorum import CommandFailed, Config, command
 from quorum.batteries import LeaseLost, Leases, Lock, hold
 from quorum.config import tuned
 from quorum.core.events import StateAccepted
+from quorum.errors import StateDiffers
 from quorum.health import check
+from quorum.lowlevel import CommandMachine, Members, Replicated, Sessions, open_replica
 from quorum.machine.environment import describe_environment
 from quorum.objects.replicated_object import INLINE_VALUES_MAX
 from quorum.remote.protocol import pack_error

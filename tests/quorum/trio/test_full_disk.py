@@ -10,20 +10,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from quorum import (
-    CommandMachine,
-    Config,
-    DiskFull,
-    JournalStorage,
-    Members,
-    MemoryNetwork,
-    Overloaded,
-    SnapshotFailed,
-    Unavailable,
-    open_server,
-)
+from quorum import Config, Unavailable
 from quorum.core.effects import Persist
 from quorum.core.messages import Entries
+from quorum.errors import DiskFull, Overloaded, SnapshotFailed
+from quorum.lowlevel import CommandMachine, JournalStorage, Members, MemoryNetwork, open_server
 from quorum.trio import full_disk
 from quorum.trio.full_disk import POLL_SECONDS, RETRY_SECONDS
 from tests.quorum.disk_cluster import FileJournal

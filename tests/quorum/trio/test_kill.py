@@ -21,19 +21,10 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import (
-    Config,
-    JournalStorage,
-    Members,
-    NotLeader,
-    Overloaded,
-    QuorumError,
-    Server,
-    Superseded,
-    TcpLinks,
-    open_server,
-)
+from quorum import Config, QuorumError, Server
 from quorum.config import Tuning
+from quorum.errors import NotLeader, Overloaded, Superseded
+from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_server
 from quorumkit import free_ports
 from tests.simulation.raft.world.linearizability import Operation, unexplained
 from tests.simulation.raft.world.machines import Lists

@@ -10,7 +10,8 @@ import trio
 import trio.testing
 
 from benchmarks.node import Null
-from quorum import Config, Members, MemoryNetwork, MemoryStorage, Stopped, open_server
+from quorum import Config, Stopped
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_server
 from quorum.trio.lease_reads import READS_MAX
 
 CONFIG = Config(read_lease=0.1)

@@ -6,7 +6,8 @@ import pytest
 import trio
 from trio.testing import assert_checkpoints
 
-from quorum import MachineFailed, Members, MemoryNetwork, MemoryStorage, NotLeader, open_server
+from quorum.errors import MachineFailed, NotLeader
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_server
 from quorum.pending.requests import LONE_BATCHES
 
 

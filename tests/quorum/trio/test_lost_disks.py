@@ -8,9 +8,10 @@ import pytest
 import trio
 
 import quorum
-from quorum import Config, Members, MemoryStorage, TcpLinks
+from quorum import Config
 from quorum.batteries import Counter
 from quorum.health import check
+from quorum.lowlevel import Members, MemoryStorage, TcpLinks
 from quorumkit import free_ports
 
 QUICK = Config(heartbeat=0.02, election_timeout=0.1)
@@ -105,7 +106,7 @@ async def test_the_first_server_waits_when_all_restart_together(cluster, autojum
 async def over_tcp(name, port, members, **options):
     links = TcpLinks(name, "test", listen=("127.0.0.1", port), config=QUICK, **options)
     storage = MemoryStorage(members=members)
-    async with quorum.open_replica(
+    async with quorum.lowlevel.open_replica(
         name, Counter(), storage=storage, links=links, config=QUICK
     ) as it:
         yield it.server
@@ -197,7 +198,7 @@ async def test_a_removal_that_would_stop_the_cluster_is_refused(cluster, autojum
     await cluster.stop(down)
     await trio.sleep(1)
 
-    with pytest.raises(quorum.ChangeRefused, match="do not answer"):
+    with pytest.raises(quorum.errors.ChangeRefused, match="do not answer"):
         await leader.remove_member(healthy)
     await leader.remove_member(down)
     await leader.propose(b"x")

@@ -11,18 +11,10 @@ import trio
 import trio.testing
 from attrs import define, field
 
-from quorum import (
-    Config,
-    ConfigError,
-    MachineFailed,
-    MemoryNetwork,
-    MemoryStorage,
-    Overloaded,
-    Sessions,
-    command,
-    open_server,
-)
+from quorum import Config, ConfigError, command
 from quorum.config import tuned
+from quorum.errors import MachineFailed, Overloaded
+from quorum.lowlevel import MemoryNetwork, MemoryStorage, Sessions, open_server
 from quorum.trio import applier
 from quorum.trio.backup_file import open_backup
 from tests.quorum.conftest import Journal

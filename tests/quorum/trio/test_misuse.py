@@ -11,23 +11,21 @@ import pytest
 import trio
 from attrs import define
 
-from quorum import (
+from quorum import Config, ConfigError, command
+from quorum.config import Tuning
+from quorum.errors import MachineFailed
+from quorum.lowlevel import (
     CommandMachine,
-    Config,
-    ConfigError,
     JournalStorage,
-    MachineFailed,
     Members,
     MemoryNetwork,
     MemoryStorage,
     OnDisk,
     Sessions,
     TcpLinks,
-    command,
     open_replica,
     open_server,
 )
-from quorum.config import Tuning
 from quorum.testing import open_cluster
 from quorum.trio import applier
 from quorum.trio.applier import SLOW_SECONDS
@@ -86,7 +84,7 @@ class Forgetful:
         (Late(), "must not `yield`"),
         (LateDigest(), "must not `yield`"),
         (TracedLate(), "must not `yield`"),
-        (Forgetful(), "is not a quorum.StateMachine"),
+        (Forgetful(), "is not a quorum.lowlevel.StateMachine"),
         (Unnumbered(), "version is 0, must be from 1"),
     ],
 )

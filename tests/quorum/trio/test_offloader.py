@@ -14,7 +14,9 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import Config, Replicated, SnapshotFailed, command, open_replica
+from quorum import Config, command
+from quorum.errors import SnapshotFailed
+from quorum.lowlevel import Replicated, open_replica
 from quorum.machine import child_process
 from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
 from quorum.objects.conversion import Form

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorum import CorruptJournal, JournalStorage, Members
+from quorum.errors import CorruptJournal
 from quorum.health import check
+from quorum.lowlevel import JournalStorage, Members
 
 
 async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tmp_path):

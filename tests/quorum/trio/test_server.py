@@ -10,30 +10,22 @@ import trio
 from attrs import evolve
 from trio.testing import wait_all_tasks_blocked
 
-from quorum import (
-    ChangeRefused,
-    CommandFailed,
-    Config,
-    Failed,
-    Indeterminate,
-    MachineFailed,
-    Members,
-    MemoryNetwork,
-    MemoryStorage,
-    NotLeader,
-    Overloaded,
-    Role,
-    ServerRemoved,
-    Stopped,
-    StorageError,
-    Superseded,
-    open_server,
-)
+from quorum import CommandFailed, Config, Indeterminate, Role, Stopped
 from quorum.config import Tuning, tuned
 from quorum.core.effects import Announce
 from quorum.core.events import Recovered
 from quorum.core.messages import AppendEntries
 from quorum.core.raft import Raft
+from quorum.errors import (
+    ChangeRefused,
+    MachineFailed,
+    NotLeader,
+    Overloaded,
+    ServerRemoved,
+    StorageError,
+    Superseded,
+)
+from quorum.lowlevel import Failed, Members, MemoryNetwork, MemoryStorage, open_server
 from quorum.net.memory import MemoryLink
 from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost

@@ -8,8 +8,9 @@ from unittest.mock import Mock
 
 import trio
 
-from quorum import CommandMachine, Config, Members, MemoryStorage, Sessions
+from quorum import Config
 from quorum.core import Entry
+from quorum.lowlevel import CommandMachine, Members, MemoryStorage, Sessions
 from quorum.machine.child_process import ChildLost
 from quorum.testing import Cluster
 from quorum.testing.cluster import open_cluster

@@ -12,21 +12,19 @@ from typing import Any
 import pytest
 import trio
 
-from quorum import (
+from quorum import Config, Stopped
+from quorum.config import Tuning, tuned
+from quorum.core import Entry
+from quorum.errors import SnapshotFailed, StorageError
+from quorum.lowlevel import (
     CommandMachine,
-    Config,
     JournalStorage,
     Members,
     MemoryNetwork,
     MemoryStorage,
     Sessions,
-    SnapshotFailed,
-    Stopped,
-    StorageError,
     open_server,
 )
-from quorum.config import Tuning, tuned
-from quorum.core import Entry
 from quorum.storage import Storage
 from tests.quorum.storage.faulty_disk import FaultyDisk
 

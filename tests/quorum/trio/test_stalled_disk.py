@@ -11,9 +11,10 @@ import trio
 import trio.testing
 
 import quorum
-from quorum import Config, Indeterminate, Members, MemoryNetwork, MemoryStorage, Unavailable
+from quorum import Config, Indeterminate, Unavailable
 from quorum.batteries import Counter
 from quorum.health import check
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorumkit import free_ports
 from tests.quorum.trio.test_full_disk import Counter as Padded
 
@@ -47,7 +48,7 @@ async def counters(make_link=None, **options):
 
     async def serve(name, task_status):
         parts = {"storage": disks[name], "links": make_link(name)}
-        async with quorum.open_replica(name, Counter(), **parts, **options) as counter:
+        async with quorum.lowlevel.open_replica(name, Counter(), **parts, **options) as counter:
             task_status.started(counter)
             await trio.sleep_forever()
 
@@ -77,7 +78,10 @@ async def test_a_stalled_server_refuses_requests_until_its_disk_answers(autojump
 
         assert "the disk has stalled" in check(server.statistics()).why
         for request in (partial(server.propose, b""), server.read_barrier, server.take_snapshot):
-            with trio.fail_after(1), pytest.raises(quorum.DiskStalled, match="Nothing was written"):
+            with (
+                trio.fail_after(1),
+                pytest.raises(quorum.errors.DiskStalled, match="Nothing was written"),
+            ):
                 await request()
         assert 3 == await replicas[2].do(Counter.add, 2)
 
@@ -120,7 +124,7 @@ async def test_a_session_gives_up_an_attempt_that_never_ends(autojump_clock):
     async def propose(command):
         await trio.sleep_forever()
 
-    async with quorum.open_session(propose, timeout=1) as session:
+    async with quorum.lowlevel.open_session(propose, timeout=1) as session:
         with trio.fail_after(1.1), pytest.raises(Unavailable):
             await session.propose(b"")
 
@@ -132,7 +136,9 @@ async def test_an_impatient_client_moves_on_from_a_stalled_server():
     config = Config(heartbeat=0.03, election_timeout=0.3, disk_grace=0.3)
 
     def link(name):
-        return quorum.TcpLinks(name, "test", listen=("127.0.0.1", ports[name]), addresses=at)
+        return quorum.lowlevel.TcpLinks(
+            name, "test", listen=("127.0.0.1", ports[name]), addresses=at
+        )
 
     async with counters(link, config=config) as (replicas, disks):
         servers = [at[replica.server.id] for replica in reversed(replicas)]
@@ -150,7 +156,7 @@ async def test_a_stop_gives_up_a_disk_that_has_just_begun_to_hang(autojump_clock
     """The disk does not count as stalled yet, so the server tries to save its state."""
     disk = Volume(members=Members(voters=["ann"]))
     links = MemoryNetwork().link("ann")
-    async with quorum.open_replica("ann", Counter(), storage=disk, links=links) as counter:
+    async with quorum.lowlevel.open_replica("ann", Counter(), storage=disk, links=links) as counter:
         await counter.do(Counter.add, 1)
         disk.hangs = True
 
@@ -164,7 +170,7 @@ async def test_a_snapshot_under_way_ends_when_the_disk_stalls(autojump_clock, si
         server = replicas[sick].server
         disks[sick].hangs = True
         nursery.start_soon(replicas[0].do, Counter.add, 1)
-        with trio.fail_after(5), pytest.raises(quorum.DiskStalled):
+        with trio.fail_after(5), pytest.raises(quorum.errors.DiskStalled):
             await server.take_snapshot()
         disks[sick].hangs = False
         await replicas[sick].do(Counter.add, 1)
@@ -179,7 +185,7 @@ async def test_a_snapshot_ends_when_only_its_own_write_hangs(autojump_clock, sic
         await trio.sleep(1)
         disks[sick].hangs = True
         for request in (server.take_snapshot, partial(server.backup, tmp_path / "backup")):
-            with trio.fail_after(12), pytest.raises(quorum.DiskStalled):
+            with trio.fail_after(12), pytest.raises(quorum.errors.DiskStalled):
                 await request()
         assert not server.statistics().stalled
         disks[sick].hangs = False
@@ -208,7 +214,7 @@ async def test_a_snapshot_gets_time_for_its_size_and_for_its_machine(autojump_cl
                 trio.from_thread.run(trio.testing.wait_all_tasks_blocked)
 
     storage, links = Slow(members=Members(["ann"])), MemoryNetwork().link("ann")
-    async with quorum.open_server("ann", Large(), storage=storage, links=links) as server:
+    async with quorum.lowlevel.open_server("ann", Large(), storage=storage, links=links) as server:
         await server.wait_leader()
         await server.propose(b"")
         assert server.applied_index == await server.take_snapshot()

@@ -7,19 +7,17 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from quorum import (
-    ChangeRefused,
+from quorum.config import tuned
+from quorum.core import Entry
+from quorum.errors import ChangeRefused, MachineFailed, MachineTooOld
+from quorum.lowlevel import (
     CommandMachine,
-    MachineFailed,
-    MachineTooOld,
     Members,
     MemoryNetwork,
     MemoryStorage,
     Sessions,
     open_server,
 )
-from quorum.config import tuned
-from quorum.core import Entry
 
 
 @pytest.fixture

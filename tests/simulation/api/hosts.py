@@ -11,9 +11,10 @@ from typing import Any
 
 import trio
 
-from quorum import Config, JournalStorage, Members, QuorumError, Replica, TcpLinks, open_replica
+from quorum import Config, QuorumError, Replica
 from quorum.core.effects import Persist
 from quorum.health import check
+from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica
 from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 from tests.simulation.api.application import ALLOCATE, OLD
 from tests.simulation.api.checks import require

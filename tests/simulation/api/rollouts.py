@@ -20,9 +20,11 @@ import trio
 from attrs import define, field, frozen
 from trio.testing import MockClock
 
-from quorum import Members, QuorumError, StateDiffers, command, open_replica
+from quorum import QuorumError, command
 from quorum.core.events import StateAccepted
+from quorum.errors import StateDiffers
 from quorum.health import check
+from quorum.lowlevel import Members, open_replica
 from quorum.testing import Cluster
 from quorum.trio.server import simulate_crash
 from quorumkit.simulation.scheduling import seeded, without_threads

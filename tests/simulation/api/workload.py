@@ -10,16 +10,9 @@ from typing import Any
 import trio
 from attrs import frozen
 
-from quorum import (
-    Client,
-    ClusterRecovered,
-    Indeterminate,
-    MachineFailed,
-    Stopped,
-    StorageError,
-    Unavailable,
-)
+from quorum import Client, ClusterRecovered, Indeterminate, Stopped, Unavailable
 from quorum.batteries import Changes, ChangesLost, LeaseLost, Leases, Queue, hold, wait_item
+from quorum.errors import MachineFailed, StorageError
 from tests.simulation.api.application import NEW, Release
 from tests.simulation.api.checks import require
 from tests.simulation.api.faults import isolate_holder

@@ -32,13 +32,13 @@ def run(seed: int) -> Report:
 def _reproducible(source: Random) -> Iterator[None]:
     """Draw the system's random numbers from a seed, and write files at once and without a sync."""
     seed = Random.seed
-    journal = partial(quorum.JournalStorage, in_thread=False, fill_bytes=4096)
+    journal = partial(quorum.lowlevel.JournalStorage, in_thread=False, fill_bytes=4096)
     stand_ins = {
         "random.Random.seed": lambda self, a=None: seed(self, source.random() if a is None else a),
         "random._urandom": source.randbytes,
         "os.urandom": source.randbytes,
         "os.fsync": lambda _descriptor: None,
-        "quorum.JournalStorage": partial(journal, sync=False),
+        "quorum.lowlevel.JournalStorage": partial(journal, sync=False),
         "quorum.trio.applier.perf_counter": float,
         "quorum.trio.snapshot_taker.perf_counter": float,
     }

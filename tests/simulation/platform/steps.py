@@ -6,8 +6,8 @@ import trio
 from attrs import evolve
 
 from catalog.operator import Operator
-from quorum import Members
 from quorum.cli import recover
+from quorum.lowlevel import Members
 from quorum.storage.disk import RealDisk
 from tests.simulation.api.checks import require
 from tests.simulation.platform.deployment import Deployment

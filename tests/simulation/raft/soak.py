@@ -17,8 +17,9 @@ import trio
 from attrs import asdict, has
 from trio.testing import MockClock
 
-from quorum import CommandMachine, Config, JournalStorage, Members, QuorumError
+from quorum import Config, QuorumError
 from quorum.config import Tuning
+from quorum.lowlevel import CommandMachine, JournalStorage, Members
 from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.testing.cluster import Cluster
 from quorumkit.simulation.scheduling import seeded

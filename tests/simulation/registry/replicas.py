@@ -39,7 +39,7 @@ class Violation(AssertionError):
         self.detail = detail
 
 
-class Reference(quorum.Replicated[Any]):
+class Reference(quorum.lowlevel.Replicated[Any]):
     """A machine that reports each command. An entry may have several, or repeat earlier ones."""
 
     def __init__(self, state: BaseRegistry, report: Callable[[quorum.Call], None]) -> None:

@@ -179,7 +179,7 @@ class Site:
 
     def __attrs_post_init__(self) -> None:
         self.id = id_of(self.name, self.datacenter)
-        self.disk = Disk(members=quorum.Members(voters=self.lan.servers))
+        self.disk = Disk(members=quorum.lowlevel.Members(voters=self.lan.servers))
 
     @property
     def datacenter(self) -> str:

@@ -13,8 +13,9 @@ import patroni
 import trio
 import yaml
 
-from quorum import ConfigError, QuorumError, open_replica
+from quorum import ConfigError, QuorumError
 from quorum.batteries import Leases
+from quorum.lowlevel import open_replica
 from quorum.settings import Settings
 from quorum_patroni.settings import server_settings
 from quorumkit import RELOAD_SIGNALS, STOP_SIGNALS, background_tasks

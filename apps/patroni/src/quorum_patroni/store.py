@@ -11,8 +11,9 @@ from typing import Any, TypeVar
 import trio
 
 import quorum
-from quorum import Indeterminate, QuorumError, Replica, Server, Stopped, open_replica
+from quorum import Indeterminate, QuorumError, Replica, Server, Stopped
 from quorum.batteries import Change, Changes, ChangesLost, Leases
+from quorum.lowlevel import open_replica
 from quorum_patroni.settings import server_addresses, server_settings, tls_settings
 from quorumkit import Ended, Facade, ThreadCallers, background_tasks, open_facade
 

@@ -23,7 +23,7 @@ from zlib import crc32
 import cbor2
 from attrs import evolve, frozen
 
-from quorum import StorageError
+from quorum.errors import StorageError
 from quorum.lowlevel import how_to_rejoin
 from quorum_sqlite.frames import DAMAGED, FrameFile, Frames, Saved
 from quorum_sqlite.pages import PageFile, packed_checksum

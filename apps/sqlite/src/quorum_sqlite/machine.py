@@ -23,7 +23,8 @@ from weakref import WeakValueDictionary
 import cbor2
 from attrs import asdict, define, field
 
-from quorum import DiskFull, Entries, OnDisk, StateMachine
+from quorum.errors import DiskFull
+from quorum.lowlevel import Entries, OnDisk, StateMachine
 from quorum_sqlite.checkpoints import Checkpoints
 from quorum_sqlite.frames import Frames, PageMap
 from quorum_sqlite.pages import ZEROS, PageFile, Patches, View, patched, with_new_schema_cookie

@@ -58,13 +58,13 @@ class PatientMachine(PagesAndSchedules):
         self.stopping = Event()
         """Set this to end the wait."""
 
-    def apply(self, entries: quorum.Entries) -> list[Any]:
+    def apply(self, entries: quorum.lowlevel.Entries) -> list[Any]:
         """See `StateMachine.apply`."""
         # Counting the pages means to decode the entries twice, so do it only if room is short.
         if _free_bytes(self.directory) < self._bytes_to_apply(RECENT_FRAMES_MAX):
             pages = sum(map(_count_pages, entries.payloads))
             if _free_bytes(self.directory) < self._bytes_to_apply(pages):
-                with suppress(quorum.DiskFull):
+                with suppress(quorum.errors.DiskFull):
                     self.sync(entries.first - 1)  # the server cannot order this during the wait
                 self._wait_for(lambda: self._bytes_to_apply(pages))
         return super().apply(entries)
@@ -92,7 +92,9 @@ class PatientMachine(PagesAndSchedules):
     def sync(self, index: int) -> None:
         """See `OnDisk.sync`. Without room the checkpoint is put off, and the log is kept."""
         if _free_bytes(self.directory) < self._sync_bytes():
-            raise quorum.DiskFull(f"{self.directory} has no room for a checkpoint: free some space")
+            raise quorum.errors.DiskFull(
+                f"{self.directory} has no room for a checkpoint: free some space"
+            )
         super().sync(index)
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
@@ -112,7 +114,7 @@ class PatientMachine(PagesAndSchedules):
                 self.is_waiting = True
                 log.error("%s It needs %d MB in %s", _WAITING, 1 + size // 10**6, self.directory)
             if self.stopping.wait(WATCH_SECONDS):
-                raise quorum.DiskFull(_WAITING)
+                raise quorum.errors.DiskFull(_WAITING)
         self.is_waiting = False
 
 
@@ -139,7 +141,7 @@ class Room:
         """Say why a transaction waits for the earlier commits."""
         return _WAITING if self._machine.is_waiting else self._writer.why_behind()
 
-    def amend(self, statistics: quorum.Statistics) -> quorum.Statistics:
+    def amend(self, statistics: quorum.lowlevel.Statistics) -> quorum.lowlevel.Statistics:
         """Let a server that waits for room count as stalled, so that it is not ready."""
         return evolve(statistics, stalled=True) if self._machine.is_waiting else statistics
 
@@ -167,7 +169,7 @@ class Room:
                     text = "This server refuses commits until the disk of %s has more free space"
                     log.warning(text, self._machine.directory)
                 self._had_room = room > 0
-                with suppress(quorum.ProposalError, quorum.SnapshotFailed):
+                with suppress(quorum.ProposalError, quorum.errors.SnapshotFailed):
                     await self._act(server, room)
                 await trio.sleep(WATCH_SECONDS)
         finally:

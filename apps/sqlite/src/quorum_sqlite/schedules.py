@@ -13,9 +13,9 @@ from typing import Any, BinaryIO, Final
 import cbor2
 from attrs import evolve
 
-from quorum import Entries, Replicated, Server, Sessions
+from quorum import Server
 from quorum.batteries import Schedules
-from quorum.lowlevel import activate_release
+from quorum.lowlevel import Entries, Replicated, Sessions, activate_release
 from quorum_sqlite.machine import PageMachine, State, Step
 
 CALL: Final = -1

@@ -84,11 +84,13 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     settings = evolve(settings, raft=evolve(settings.raft, forward=True, read_lease=lease))
     machine, parts = PatientMachine(), settings.parts(await_founders=True)
     async with (
-        quorum.open_server(settings.name, machine, timeout=4 * election_timeout, **parts) as server,
+        quorum.lowlevel.open_server(
+            settings.name, machine, timeout=4 * election_timeout, **parts
+        ) as server,
         background_tasks() as nursery,
     ):
         _take_name(database, settings.directory)
-        quorum.accept_clients(server, parts["links"], machine.schedules)
+        quorum.lowlevel.accept_clients(server, parts["links"], machine.schedules)
         nursery.start_soon(machine.activate_releases, server)
         nursery.start_soon(settings.join_cluster, server, parts["links"])
         writer = Writer(machine, settings.name, silence_timeout=2 * election_timeout)

@@ -18,7 +18,7 @@ from zlib import crc32
 
 import cbor2
 
-from quorum import UnsupportedFormat
+from quorum.errors import UnsupportedFormat
 from quorum_sqlite.frames import DAMAGED, Frames
 from quorum_sqlite.pages import PageFile, View, packed_checksum
 from quorum_sqlite.protocol import PAGE, PAGES_MAX

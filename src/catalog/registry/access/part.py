@@ -277,7 +277,7 @@ class Tokens:
         token = self._by_hash(key) or (self._by_hash(_ANONYMOUS) if mode.report_only else None)
         # A command is applied also if its token was deleted after the check.
         bearer = Bearer("") if token is None else self._bearer(token, mode)
-        if mode.report_only and quorum.attachment() is not None:
+        if mode.report_only and quorum.lowlevel.attachment() is not None:
             report = partial(_authorizer().report, _request_of(quorum.current_call()))
             return CheckedCaller(bearer, report_only=True, report=report)
         return CheckedCaller(bearer, report_only=mode.report_only)
@@ -353,7 +353,7 @@ class Tokens:
 
 
 def _authorizer() -> Authorizer:
-    return quorum.attachment() or _UNATTACHED
+    return quorum.lowlevel.attachment() or _UNATTACHED
 
 
 def _request_of(call: quorum.Call) -> Request:

@@ -59,7 +59,7 @@ class Tombstone:
 
 
 @define
-class Keys(quorum.Expiring):
+class Keys(quorum.lowlevel.Expiring):
     """The part of a registry that has the keys. It needs the part `sessions` for locks."""
 
     entries: Table[str, KeyValue] = Factory(Table)
@@ -152,7 +152,7 @@ class Keys(quorum.Expiring):
         return now().index
 
     def next_expiry(self) -> float | None:
-        """See `quorum.Expiring.next_expiry`."""
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
         return self.delays.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it

@@ -36,7 +36,7 @@ ANY_SESSION: Final = "sessions"
 
 
 @define
-class Sessions(quorum.Expiring):
+class Sessions(quorum.lowlevel.Expiring):
     """The part of a registry that has the sessions. It needs the part `services`."""
 
     rows: Table[str, SessionRecord] = Factory(Table)
@@ -107,7 +107,7 @@ class Sessions(quorum.Expiring):
         return now().index
 
     def next_expiry(self) -> float | None:
-        """See `quorum.Expiring.next_expiry`."""
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it

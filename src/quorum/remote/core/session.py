@@ -22,7 +22,7 @@ class SessionWindow:
             case _:
                 raise ConfigError(
                     f"the servers answered {answer!r:.100}, which is not a session: their state "
-                    f"machine must be wrapped in quorum.Sessions"
+                    f"machine must be wrapped in quorum.lowlevel.Sessions"
                 )
         self.has_expired = False
         self._last_contact = asked_at

@@ -240,7 +240,7 @@ def test_replicas_do_not_parse_a_policy(store, monkeypatch):
     """One with another version of the parser would get another state."""
     put(store, POLICY)
     monkeypatch.delattr("catalog.registry.access.values.parse_rules")
-    machine = quorum.Replicated(BaseRegistry())
+    machine = quorum.lowlevel.Replicated(BaseRegistry())
     _, command = machine.find_by_name("tokens.set_policy")
 
     assert POLICY == command.arguments(command.plain_arguments((POLICY,), {}))["policy"]

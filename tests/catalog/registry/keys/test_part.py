@@ -216,7 +216,7 @@ def test_lock_indexes_leap_when_a_backup_is_restored() -> None:
     store = with_session()
     store.do(Keys.acquire, "k", b"", "s")
     store.do(Keys.release, "k", b"", "s")
-    quorum.Replicated(store.state).after_recovery(1000, 0)
+    quorum.lowlevel.Replicated(store.state).after_recovery(1000, 0)
 
     assert store.do(Keys.acquire, "k", b"", "s").lock_index > 1000
 

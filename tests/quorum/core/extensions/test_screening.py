@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from quorum import Config, ProtocolError
+from quorum import Config
 from quorum.codec import pack
 from quorum.config import Tuning
 from quorum.core import messages
@@ -23,6 +23,7 @@ from quorum.core.messages import (
     SnapshotMark,
     VoteReply,
 )
+from quorum.errors import ProtocolError
 from quorum.net import wire
 from quorum.storage.replay import Replay
 from tests.simulation.raft.world.bounds import check_collections

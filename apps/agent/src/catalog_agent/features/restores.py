@@ -49,7 +49,7 @@ MALFORMED: Final = "malformed"
 
 
 @define
-class Restores(quorum.Expiring):
+class Restores(quorum.lowlevel.Expiring):
     """The part of the registry that collects a backup. It is only for management tokens."""
 
     is_built_in: ClassVar[bool] = True
@@ -80,7 +80,7 @@ class Restores(quorum.Expiring):
         return now().index
 
     def next_expiry(self) -> float | None:
-        """See `quorum.Expiring.next_expiry`."""
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
         return self.uploads.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
