@@ -24,7 +24,7 @@ import trio
 from hypothesis import HealthCheck, Phase, settings
 from trio.testing import MockClock
 
-from quorumkit.simulation.scheduling import seeded
+from quorumkit._simulation.scheduling import seeded
 from tests.clocks import holding, without_pauses
 
 SEED_VARIABLE = "QUORUMKIT_SEED"
@@ -94,8 +94,8 @@ def repeatable_task_order() -> Iterator[None]:
 def no_warnings_about_slow_machines() -> Iterator[None]:
     """Keep a busy computer from adding these warnings to the logs that tests look at."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("quorum.trio.applier.SLOW_SECONDS", inf)
-        patch.setattr("quorum.trio.snapshot_taker.SLOW_SECONDS", inf)
+        patch.setattr("quorum._trio.applier.SLOW_SECONDS", inf)
+        patch.setattr("quorum._trio.snapshot_taker.SLOW_SECONDS", inf)
         yield
 
 

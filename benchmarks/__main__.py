@@ -7,8 +7,8 @@ import signal
 import sys
 from pathlib import Path
 
-from quorum.bench.cluster import Failed
-from quorumkit.errors import first_error
+from quorum._bench.cluster import Failed
+from quorumkit._errors import first_error
 
 BENCHMARKS = {
     "calls": "`do` and `read` from asyncio, beside etcd and PySyncObj; the default",

@@ -2,7 +2,7 @@
 
     python benchmarks/node.py --id 0 --peers 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --dir D
 
-It prints {"ev": "ready"} when it takes orders; `quorum.bench.cluster` describes the protocol.
+It prints {"ev": "ready"} when it takes orders; `quorum._bench.cluster` describes the protocol.
 Orders: {"cmd": "role"}, {"cmd": "load", "c": 16, "size": 128, "warm": 1, "secs": 3} (proposals in
 a closed loop of c callers; "many": 100 in calls of so many), {"cmd": "lread", ...} (read barriers
 likewise; "lease": true under a lease), {"cmd": "probe"} (says when proposals succeed again) and
@@ -28,8 +28,8 @@ import trio
 from attrs import evolve
 
 from quorum import Config, QuorumError, Server
-from quorum.bench.load import Window, node_parser, say
-from quorum.config import tuned
+from quorum._bench.load import Window, node_parser, say
+from quorum._config import tuned
 from quorum.lowlevel import (
     Entries,
     JournalStorage,

@@ -1,4 +1,4 @@
-"""The options and the output that all benchmarks share, beyond those of `quorum.bench.show`."""
+"""The options and the output that all benchmarks share, beyond those of `quorum._bench.show`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from quorum.bench.show import Columns, number, plot_file
+from quorum._bench.show import Columns, number, plot_file
 
 
 def table(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, str]) -> str:

@@ -32,8 +32,8 @@ from benchmarks.agent.cluster import (
 )
 from benchmarks.agent.workloads import WORKLOADS
 from benchmarks.show import finish, parser_for, spread
-from quorum.bench.cluster import Failed
-from quorum.bench.show import Bars, Progress, draw_charts
+from quorum._bench.cluster import Failed
+from quorum._bench.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "workload": "workload",

@@ -17,7 +17,7 @@ import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
 
 from benchmarks.raft.application import Application
 from benchmarks.raft.orders import ORDER, Order, from_json, to_json
-from quorum.bench.load import node_parser, orders, run_load, say
+from quorum._bench.load import node_parser, orders, run_load, say
 from quorumkit import free_ports
 
 

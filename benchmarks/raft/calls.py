@@ -38,8 +38,8 @@ from attrs import evolve, frozen
 from benchmarks.raft import store
 from benchmarks.raft.cluster import OURS, go_peer, python_peer
 from benchmarks.show import finish, parser_for, spread
-from quorum.bench.cluster import START_SECONDS, Program, open_cluster
-from quorum.bench.show import (
+from quorum._bench.cluster import START_SECONDS, Program, open_cluster
+from quorum._bench.show import (
     Bars,
     Columns,
     Progress,
@@ -48,7 +48,7 @@ from quorum.bench.show import (
     duration_text,
     numbers,
 )
-from quorumkit.secret import FILE_VARIABLE, new_secret
+from quorumkit._secret import FILE_VARIABLE, new_secret
 
 WARM_UP = 0.25
 """The time before each measurement, as a part of it."""

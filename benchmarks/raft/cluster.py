@@ -1,4 +1,4 @@
-"""Our node program for raw proposals, and those of the peers. `quorum.bench.cluster` runs them.
+"""Our node program for raw proposals, and those of the peers. `quorum._bench.cluster` runs them.
 
 Any implementation, in any language, can be measured against ours, in turn and in the same run, if
 it answers the orders that `benchmarks/node.py` describes.
@@ -11,7 +11,7 @@ import shlex
 import sys
 from pathlib import Path
 
-from quorum.bench.cluster import Program
+from quorum._bench.cluster import Program
 
 __all__ = ["OURS", "add_against", "go_peer", "parse_peer", "python_peer"]
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from benchmarks.raft.orders import ORDER, Order
 from quorum import command
-from quorum.bench.cluster import Program
+from quorum._bench.cluster import Program
 
 PROGRAM = Program(
-    "quorum", (sys.executable, "-m", "quorum.bench.node", "benchmarks.raft.store:Store")
+    "quorum", (sys.executable, "-m", "quorum._bench.node", "benchmarks.raft.store:Store")
 )
 KEYS = [f"key-{number:04}" for number in range(1000)]
 VALUE = ORDER

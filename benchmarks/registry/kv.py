@@ -21,7 +21,7 @@ import trio
 
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import Browser, Loop, Request
-from quorum.bench.cluster import run_node
+from quorum._bench.cluster import run_node
 from quorumkit import free_ports
 
 VALUE = b"v" * 128

@@ -24,7 +24,7 @@ from benchmarks.registry import kv, size, waiting
 from benchmarks.registry.cluster import open_registry
 from benchmarks.registry.http import quantiles
 from benchmarks.show import finish, parser_for
-from quorum.bench.show import Bars, Progress, draw_charts
+from quorum._bench.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "figure": "figure",

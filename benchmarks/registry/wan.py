@@ -23,7 +23,7 @@ import trio
 import catalog
 from benchmarks.registry.overview import COLUMNS, Rows, row
 from benchmarks.show import finish, parser_for
-from catalog.config.addresses import parse_address
+from catalog._config.addresses import parse_address
 from catalog_agent.demo.datacenter import Datacenter, start_datacenters
 from catalog_agent.demo.processes import Supervisor
 from catalog_agent.demo.relay import Link, Relay
@@ -36,7 +36,7 @@ from catalog_agent.features.queries import (
     QueryService,
 )
 from catalog_agent.registry import AgentRegistry
-from quorum.bench.show import Progress
+from quorum._bench.show import Progress
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
 START_SECONDS = 180.0

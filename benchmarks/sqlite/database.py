@@ -36,7 +36,7 @@ import quorum_sqlite
 from benchmarks.show import finish, parser_for, spread
 from benchmarks.sqlite.django_page import find_postgresql, pages, postgresql
 from quorum import blocking
-from quorum.bench.show import numbers
+from quorum._bench.show import numbers
 from quorumkit import free_ports
 
 COLUMNS = {"what": "what", "callers": "callers", "rates": "per second", "ratio": "ours / this"}

@@ -15,7 +15,7 @@ The registry is one replicated class, `Registry`. Derive from it, or from `BaseR
 tables, commands and queries of your own; see docs/tutorials/your-own-registry.md.
 """
 
-from catalog.callers import needs as needs
-from quorumkit.lazy import lazy_names
+from catalog._callers import needs as needs
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

@@ -20,17 +20,20 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 import trio
 
 import quorum
-from catalog import agent, api, facades, standard
-from catalog.client import locks, subscriptions
-from catalog.client.keep import KeepCommand
-from catalog.facades import R_co
-from catalog.node import replicated
-from catalog.port.offers import Method
-from catalog.registry.calls import Reply
-from catalog.registry.services.values import Change, View
-from catalog.servers.options import ReadOptions
-from quorumkit.bridge.callers import Facade, as_async, immediate, no_facade
-from quorumkit.bridge.from_asyncio import (
+from catalog import _agent as agent
+from catalog import _api as api
+from catalog import _facades as facades
+from catalog import _standard as standard
+from catalog._client import locks, subscriptions
+from catalog._client.keep import KeepCommand
+from catalog._facades import R_co
+from catalog._node import replicated
+from catalog._port.offers import Method
+from catalog._registry.calls import Reply
+from catalog._registry.services.values import Change, View
+from catalog._servers.options import ReadOptions
+from quorumkit._bridge.callers import Facade, as_async, immediate, no_facade
+from quorumkit._bridge.from_asyncio import (
     AsyncioCallers,
     AsyncioWatch,
     awaited,
@@ -38,7 +41,7 @@ from quorumkit.bridge.from_asyncio import (
     opener,
     opener_with_functions,
 )
-from quorumkit.bridge.portal import Portal
+from quorumkit._bridge.portal import Portal
 
 __all__ = [
     "Agent",

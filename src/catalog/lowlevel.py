@@ -5,6 +5,6 @@ restores. A program that registers services or adds tables needs nothing from he
 follow the implementation closely, so they change more often than those of the other modules.
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in lowlevel.pyi

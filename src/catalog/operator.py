@@ -4,6 +4,6 @@ Any agent answers them: `await catalog.call(Operator.health)`. The autopilot's c
 replicated, so it is changed by `await catalog.do(Settings.set_autopilot, config)`.
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in operator.pyi

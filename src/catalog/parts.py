@@ -9,6 +9,6 @@ The functions here are for the commands and queries of a part of your own. Const
 `LOCKED` and `UNKNOWN_KEY` are the values of `Refused.code` that these parts add to `Refusal`.
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in parts.pyi

@@ -13,11 +13,11 @@ from typing import Any
 
 import trio
 
-from pytest_quorumkit.servers import Servers, open_servers
-from quorum.facades import make_error
-from quorumkit.bridge.callers import C, Facade, as_async
-from quorumkit.bridge.from_asyncio import AsyncioCallers, awaited
-from quorumkit.bridge.from_threads import ThreadCallers, blocking, open_facade
+from pytest_quorumkit._servers import Servers, open_servers
+from quorum._facades import make_error
+from quorumkit._bridge.callers import C, Facade, as_async
+from quorumkit._bridge.from_asyncio import AsyncioCallers, awaited
+from quorumkit._bridge.from_threads import ThreadCallers, blocking, open_facade
 
 __all__ = ["AsyncioCluster", "Cluster"]
 

@@ -14,7 +14,7 @@ part of its path begins with an underscore.
 
 from warnings import warn
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 _load, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
 

@@ -2,7 +2,7 @@
 
 import sys
 
-from quorum.cli.app import main
+from quorum._cli.app import main
 
 if __name__ == "__main__":
     sys.exit(main())

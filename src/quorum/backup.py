@@ -8,16 +8,16 @@ from typing import Any, TypeVar
 import trio
 from attrs import evolve, field, frozen
 
-from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Index, Members
+from quorum._core.events import Recovered
+from quorum._core.messages import Entries, Index, Members
+from quorum._machine.session_snapshot import wrapped_offset
+from quorum._objects.object_snapshot import plain_fields
+from quorum._objects.replicated_object import Replicated
+from quorum._trio.backup_file import check_backup, open_backup
+from quorum._trio.recovery import begin_recovery
 from quorum.errors import StorageError
-from quorum.machine.session_snapshot import wrapped_offset
-from quorum.objects.object_snapshot import plain_fields
-from quorum.objects.replicated_object import Replicated
 from quorum.storage import Storage
-from quorum.storage.disk import Disk
-from quorum.trio.backup_file import check_backup, open_backup
-from quorum.trio.recovery import begin_recovery
+from quorum.storage._disk import Disk
 
 __all__ = ["Backup", "restore"]
 

@@ -16,23 +16,23 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from quorum.calls.batches import Postponed
-from quorum.calls.undo import Claim
-from quorum.facades import ClientFacade, ServerFacade, make_error, missing_from_replica
-from quorum.machine.state_machine import succeeded
-from quorum.remote.client import BlockingWatch, OpenClient, S
-from quorum.remote.client import Client as TrioClient
-from quorum.remote.client import connect as trio_connect
-from quorum.remote.core.requests import RemoteCall
-from quorum.remote.drivers.on_threads import ThreadDriver
-from quorum.remote.service import accept_clients
-from quorum.replica.replica import Replica as TrioReplica
-from quorum.replica.replica import open_replica as trio_open_replica
-from quorum.replica.serve import serve as trio_serve
-from quorum.trio.server import Server as TrioServer
-from quorum.trio.server import open_server as trio_open_server
-from quorumkit.bridge.callers import Facade, as_async, immediate
-from quorumkit.bridge.from_threads import (
+from quorum._calls.batches import Postponed
+from quorum._calls.undo import Claim
+from quorum._facades import ClientFacade, ServerFacade, make_error, missing_from_replica
+from quorum._machine.state_machine import succeeded
+from quorum._remote.client import BlockingWatch, OpenClient, S
+from quorum._remote.client import Client as TrioClient
+from quorum._remote.client import connect as trio_connect
+from quorum._remote.core.requests import RemoteCall
+from quorum._remote.drivers.on_threads import ThreadDriver
+from quorum._remote.service import accept_clients
+from quorum._replica.replica import Replica as TrioReplica
+from quorum._replica.replica import open_replica as trio_open_replica
+from quorum._replica.serve import serve as trio_serve
+from quorum._trio.server import Server as TrioServer
+from quorum._trio.server import open_server as trio_open_server
+from quorumkit._bridge.callers import Facade, as_async, immediate
+from quorumkit._bridge.from_threads import (
     ThreadCallers,
     ThreadWatch,
     blocking,
@@ -40,7 +40,7 @@ from quorumkit.bridge.from_threads import (
     opener,
     within,
 )
-from quorumkit.bridge.portal import Reply
+from quorumkit._bridge.portal import Reply
 
 __all__ = [
     "Client",

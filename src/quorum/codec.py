@@ -24,7 +24,7 @@ import struct
 from io import BytesIO
 from itertools import chain, groupby, repeat
 
-from quorum.core.messages import (
+from quorum._core.messages import (
     ENTRIES_MAX,
     MEMBERS_BYTES_MAX,
     Entries,

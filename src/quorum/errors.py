@@ -30,14 +30,14 @@ QuorumError
     ├── UnsupportedFormat    a file of another release of quorumkit; not damaged, and not touched
     └── WrongDirectory       the directory belongs to another server or cluster; not touched
 
-The classes add the sentence that says what became of the request; see `quorumkit.errors`.
+The classes add the sentence that says what became of the request; see `quorumkit._errors`.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from quorumkit.errors import IN_DOUBT, NOT_WRITTEN, ErrorWithOutcome, InterruptedRequest
+from quorumkit._errors import IN_DOUBT, NOT_WRITTEN, ErrorWithOutcome, InterruptedRequest
 
 __all__ = [
     "AlreadyFounded",

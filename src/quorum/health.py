@@ -19,8 +19,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from quorum.core.messages import Index, NodeId, Term
-from quorum.core.raft import Statistics
+from quorum._core.messages import Index, NodeId, Term
+from quorum._core.raft import Statistics
 from quorum.errors import CHOOSE_A_STATE, END_A_TIE, describe_loss
 
 __all__ = ["NO_VOTE", "Readiness", "check", "describe_loss"]

@@ -6,6 +6,6 @@
 have both functions for asyncio and for threads. See `docs/reference/state-machines.md`.
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in lowlevel.pyi

@@ -23,14 +23,14 @@ from typing import Any
 
 import attrs
 
-from quorum.batteries.job_metrics import exported_jobs
-from quorum.core.effects import Role
-from quorum.core.raft import Statistics
-from quorum.facades import ServerFacade
-from quorum.trio.counters import LATENCY_BOUNDS, CallMeter, Counters
-from quorum.trio.server import Server, call_meters, certificate_expiry
-from quorumkit.certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
-from quorumkit.extras import from_extra
+from quorum._core.effects import Role
+from quorum._core.raft import Statistics
+from quorum._facades import ServerFacade
+from quorum._trio.counters import LATENCY_BOUNDS, CallMeter, Counters
+from quorum._trio.server import Server, call_meters, certificate_expiry
+from quorum.batteries._job_metrics import exported_jobs
+from quorumkit._certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
+from quorumkit._extras import from_extra
 
 with from_extra("metrics"):
     from prometheus_client import CollectorRegistry
@@ -42,7 +42,7 @@ with from_extra("metrics"):
     )
     from prometheus_client.registry import Collector
 
-    from quorumkit.metrics import collected
+    from quorumkit._metrics import collected
 
 __all__ = ["ServerCollector", "exported", "exported_jobs"]
 

@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 import attrs
 import trio
 
+from quorum._trio.server import Server
 from quorum.health import check
-from quorum.trio.server import Server
-from quorumkit.handshakes import Handshakes
-from quorumkit.listeners import open_tcp_listeners, peer_host
+from quorumkit._handshakes import Handshakes
+from quorumkit._listeners import open_tcp_listeners, peer_host
 
 __all__ = ["serve_monitoring"]
 

@@ -18,18 +18,18 @@ from typing import Final, cast
 
 import trio
 
+from quorum._log import log_event
+from quorum._remote.client import SERVERS_VARIABLE, TLS_VARIABLES
+from quorum._trio.server import Server, loop_of
 from quorum.errors import ConfigError
-from quorum.log import log_event
 from quorum.monitoring import serve_monitoring
-from quorum.net.tcp import TcpLinks
-from quorum.remote.client import SERVERS_VARIABLE, TLS_VARIABLES
+from quorum.net._tcp import TcpLinks
 from quorum.settings import Settings
-from quorum.trio.server import Server, loop_of
-from quorumkit.addresses import WILDCARDS, Address, format_address, parse_address
-from quorumkit.durable_files import fixed_path
-from quorumkit.nursery import background_tasks
-from quorumkit.secret import FILE_VARIABLE, VARIABLE
-from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_with_parent
+from quorumkit._addresses import WILDCARDS, Address, format_address, parse_address
+from quorumkit._durable_files import fixed_path
+from quorumkit._nursery import background_tasks
+from quorumkit._secret import FILE_VARIABLE, VARIABLE
+from quorumkit._system import RELOAD_SIGNALS, STOP_SIGNALS, end_with_parent
 
 __all__ = ["add_application", "run_program"]
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from quorum.core.messages import Index, Members
+from quorum._core.messages import Index, Members
+from quorum._trio.recovery import begin_recovery
 from quorum.storage import Storage
-from quorum.trio.recovery import begin_recovery
 
 __all__ = ["recover"]
 

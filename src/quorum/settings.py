@@ -32,21 +32,21 @@ from typing import Any, Final, TypedDict
 from attrs import Attribute, field, frozen
 from attrs.converters import to_bool
 
-from quorum.config import Config
-from quorum.core.events import Recovered
-from quorum.core.log import Log
-from quorum.core.messages import Members, NodeId, check_name
+from quorum._config import Config
+from quorum._core.events import Recovered
+from quorum._core.log import Log
+from quorum._core.messages import Members, NodeId, check_name
+from quorum._remote.joining import Joiner, check_seeds
+from quorum._trio.server import Server
 from quorum.errors import ConfigError
-from quorum.net.addresses import is_local
-from quorum.net.tcp import TcpLinks
-from quorum.net.tls import Tls, choose_tls
-from quorum.remote.joining import Joiner, check_seeds
-from quorum.storage.disk import RealDisk
-from quorum.storage.founding import forget_init, is_new, wants_to_found
-from quorum.storage.journal_files import first_opening
-from quorum.storage.journal_storage import JournalStorage
-from quorum.trio.server import Server
-from quorumkit.addresses import (
+from quorum.net._addresses import is_local
+from quorum.net._tcp import TcpLinks
+from quorum.net._tls import Tls, choose_tls
+from quorum.storage._disk import RealDisk
+from quorum.storage._founding import forget_init, is_new, wants_to_found
+from quorum.storage._journal_files import first_opening
+from quorum.storage._journal_storage import JournalStorage
+from quorumkit._addresses import (
     WILDCARDS,
     Address,
     address_list,
@@ -55,9 +55,9 @@ from quorumkit.addresses import (
     is_localhost,
     parse_address,
 )
-from quorumkit.listeners import wildcard_host
-from quorumkit.secret import FILE_VARIABLE, VARIABLE
-from quorumkit.settings import from_table, read
+from quorumkit._listeners import wildcard_host
+from quorumkit._secret import FILE_VARIABLE, VARIABLE
+from quorumkit._settings import from_table, read
 
 __all__ = ["Parts", "Settings", "load_settings"]
 

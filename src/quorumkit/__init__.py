@@ -5,6 +5,6 @@ retries as the library does, and can offer its trio code to asyncio and to threa
 bridge (`Portal`). An application that only uses Raft, gossip or the registry needs none of this.
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

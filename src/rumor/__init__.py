@@ -24,6 +24,6 @@ SWIM with Lifeguard's extensions, as a pure core and a driver for trio::
     trio.run(main)
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

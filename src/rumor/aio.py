@@ -12,27 +12,27 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from quorumkit.bridge.callers import Facade, as_async, immediate
-from quorumkit.bridge.from_asyncio import (
+from quorumkit._bridge.callers import Facade, as_async, immediate
+from quorumkit._bridge.from_asyncio import (
     AsyncioCallers,
     AsyncioIterator,
     awaited,
     context,
     opener_with_functions,
 )
-from quorumkit.bridge.user_functions import UserLoop, adapted
-from rumor.core.effects import RecordChanged
-from rumor.core.messages import Address, Name, UserEvent
-from rumor.properties import AgentProperties, QuestionProperties, make_error
-from rumor.seeds import Seed
-from rumor.trio.agent import Agent as TrioAgent
-from rumor.trio.keys import ClusterKeys as TrioClusterKeys
-from rumor.trio.opening import open_agent as trio_open_agent
-from rumor.trio.polls import Poll as TrioPoll
-from rumor.trio.polls import Question as TrioQuestion
-from rumor.trio.polls import Response
-from rumor.trio.subscription import Subscription as TrioSubscription
-from rumor.trio.view import Member, MembershipEvent
+from quorumkit._bridge.user_functions import UserLoop, adapted
+from rumor._core.effects import RecordChanged
+from rumor._core.messages import Address, Name, UserEvent
+from rumor._properties import AgentProperties, QuestionProperties, make_error
+from rumor._seeds import Seed
+from rumor._trio.agent import Agent as TrioAgent
+from rumor._trio.keys import ClusterKeys as TrioClusterKeys
+from rumor._trio.opening import open_agent as trio_open_agent
+from rumor._trio.polls import Poll as TrioPoll
+from rumor._trio.polls import Question as TrioQuestion
+from rumor._trio.polls import Response
+from rumor._trio.subscription import Subscription as TrioSubscription
+from rumor._trio.view import Member, MembershipEvent
 
 __all__ = ["Agent", "ClusterKeys", "Event", "Poll", "Question", "Subscription", "open_agent"]
 
@@ -107,9 +107,9 @@ class Agent(AgentProperties[AsyncioCallers]):
         the seeds, and tries them again when it loses contact with the members there. If they lead
         only to the agent itself, it returns 0.
 
-        Raises :class:`~rumor.errors.JoinFailed` if none answered,
-        :class:`~rumor.errors.ConfigError` for something that is not a seed, and
-        :class:`~rumor.errors.AgentClosed` after :meth:`leave`.
+        Raises :class:`~rumor.JoinFailed` if none answered,
+        :class:`~rumor.ConfigError` for something that is not a seed, and
+        :class:`~rumor.AgentClosed` after :meth:`leave`.
         """
         seeds = adapted(seeds, UserLoop().adapt)
         return await self.callers.run(lambda: self.inner.join(seeds))

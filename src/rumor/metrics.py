@@ -21,18 +21,18 @@ from typing import Any, Final
 
 import attrs
 
-from quorumkit.extras import from_extra
-from rumor.core.messages import Name
-from rumor.properties import AgentProperties
-from rumor.trio.agent import Agent
-from rumor.trio.statistics import AgentStatistics
+from quorumkit._extras import from_extra
+from rumor._core.messages import Name
+from rumor._properties import AgentProperties
+from rumor._trio.agent import Agent
+from rumor._trio.statistics import AgentStatistics
 
 with from_extra("metrics"):
     from prometheus_client import CollectorRegistry
     from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
     from prometheus_client.registry import Collector
 
-    from quorumkit.metrics import collected
+    from quorumkit._metrics import collected
 
 __all__ = ["AgentCollector", "exported", "families"]
 

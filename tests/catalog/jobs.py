@@ -9,8 +9,8 @@ from attrs.validators import min_len
 
 import quorum
 from catalog import BaseRegistry, Refused, Reply
-from catalog.registry.calls import now, reply
-from catalog.registry.indexes import index_of, note_change
+from catalog._registry.calls import now, reply
+from catalog._registry.indexes import index_of, note_change
 from quorum.batteries import Table
 
 RUNS: list[str] = []

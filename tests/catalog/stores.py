@@ -10,11 +10,11 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import attrs
 
 import quorum
-from catalog.registry.base import BaseRegistry
-from catalog.registry.standard import Registry
-from quorum.objects.guarded import check_call, run_as
-from quorum.objects.running import Running, context_of
-from quorum.objects.topics import Topic, noting_reads
+from catalog._registry.base import BaseRegistry
+from catalog._registry.standard import Registry
+from quorum._objects.guarded import check_call, run_as
+from quorum._objects.running import Running, context_of
+from quorum._objects.topics import Topic, noting_reads
 
 P = ParamSpec("P")
 T = TypeVar("T")

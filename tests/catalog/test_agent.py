@@ -25,8 +25,8 @@ from catalog import (
     connect,
     open_catalog,
 )
-from catalog.cluster.data_directory import DataDirectory
-from catalog.node.reconcile import SERVERS
+from catalog._cluster.data_directory import DataDirectory
+from catalog._node.reconcile import SERVERS
 from quorum.lowlevel import Members, MemoryStorage
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")

@@ -9,9 +9,9 @@ import pytest
 import trustme
 from cryptography import x509
 
-from catalog.config.access import AccessConfig
-from catalog.config.agent import AgentConfig
-from quorumkit.certificates import CertificateExpiry, Certificates
+from catalog._config.access import AccessConfig
+from catalog._config.agent import AgentConfig
+from quorumkit._certificates import CertificateExpiry, Certificates
 
 
 def issue(directory: Path, authority: trustme.CA, not_after: datetime) -> Certificates:

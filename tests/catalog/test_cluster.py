@@ -19,8 +19,8 @@ from catalog import (
     View,
     connect,
 )
-from catalog.node.lookups import Lookups
-from catalog.servers.options import ReadOptions
+from catalog._node.lookups import Lookups
+from catalog._servers.options import ReadOptions
 
 PATIENCE = 40.0
 

@@ -7,11 +7,11 @@ from random import Random
 import pytest
 import trio
 
-from catalog.api import Catalog
-from catalog.client.registered import DEREGISTER_SECONDS
+from catalog._api import Catalog
+from catalog._client.registered import DEREGISTER_SECONDS
+from catalog._node.local.registrar import Registrar
+from catalog._registry.services.values import Service
 from catalog.errors import Indeterminate, NoLeader
-from catalog.node.local.registrar import Registrar
-from catalog.registry.services.values import Service
 
 Register, Deregister = Registrar.register, Registrar.deregister
 

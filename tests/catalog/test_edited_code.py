@@ -9,9 +9,9 @@ from attrs import Factory, define
 import quorum
 from catalog import BaseRegistry, CatalogError, KeptTable
 from catalog.testing import Cluster, open_cluster
+from quorum._trio.server import loop_of
 from quorum.batteries import Table
-from quorum.trio.server import loop_of
-from quorumkit.errors import first_error
+from quorumkit._errors import first_error
 
 NAMES = ("al", "bo", "eva")
 

@@ -32,7 +32,7 @@ from catalog import (
 from catalog import __all__ as exported
 from catalog.blocking import fail_after, within
 from catalog.parts import Keys, Registrar
-from quorumkit.errors import IN_DOUBT
+from quorumkit._errors import IN_DOUBT
 
 PATIENCE = 30.0
 

@@ -18,9 +18,9 @@ from catalog import (
     connect,
     open_catalog,
 )
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
 from catalog.operator import Wan
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
 from examples.gpus import Gpus, Worker
 
 ACCESS = AccessConfig(

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from catalog._registry.services.checks import HttpCheck, ScriptCheck, TcpCheck, TtlCheck
+from catalog._registry.services.values import Node, Service, ServiceAddress
+from catalog._registry.steps import PutKey
 from catalog.limits import VALUE_BYTES_MAX, clip
-from catalog.registry.services.checks import HttpCheck, ScriptCheck, TcpCheck, TtlCheck
-from catalog.registry.services.values import Node, Service, ServiceAddress
-from catalog.registry.steps import PutKey
 
 REFUSED: list[tuple[Callable[[], Any], str]] = [
     (lambda: Service(""), "Service.name must have 1 to 1024 characters"),

@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import quorum.metrics
 from catalog import AgentConfig, Registry, Service, TtlCheck, connect, open_catalog
-from catalog.metrics import exported
+from catalog._metrics import exported
 from catalog.operator import AgentControl
 
 
@@ -64,7 +64,7 @@ async def test_without_the_extra_it_says_what_to_install(agents, monkeypatch):
     load = builtins.__import__
 
     def refuse(name, *rest):
-        if name == "catalog.metrics":
+        if name == "catalog._metrics":
             raise ModuleNotFoundError(name)
         return load(name, *rest)
 

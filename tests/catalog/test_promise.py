@@ -19,7 +19,7 @@ from catalog import (
     open_catalog,
 )
 from catalog.testing import open_cluster
-from quorum.machine.session_requests import open_request
+from quorum._machine.session_requests import open_request
 from tests.catalog.jobs import Jobs
 
 SERVERS = ("s1", "s2", "s3")

@@ -17,19 +17,19 @@ import trustme
 from prometheus_client import CollectorRegistry
 
 import catalog
-import catalog.metrics
+import catalog._metrics
 import quorum
 import quorum.metrics
 from catalog import AccessConfig, AgentConfig
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
-from catalog.registry.keys.part import Keys
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
+from catalog._registry.keys.part import Keys
+from quorum._cli.app import main
+from quorum._core.messages import SnapshotMark
+from quorum._machine.session_snapshot import Image, Limits, pack
 from quorum.batteries import Counter
-from quorum.cli.app import main
-from quorum.core.messages import SnapshotMark
-from quorum.machine.session_snapshot import Image, Limits, pack
-from quorum.storage.snapshot_file import pack_snapshot_head
-from quorumkit.nursery import background_tasks
+from quorum.storage._snapshot_file import pack_snapshot_head
+from quorumkit._nursery import background_tasks
 from tests.catalog.test_replicated import FAST, free_address
 
 ROOT = str(uuid4())
@@ -162,7 +162,7 @@ async def test_each_kind_of_server_warns_once_of_its_certificate(kind, issue, tm
         server = opened if is_registry else opened.server
         await server.wait_leader()
         await trio.testing.wait_all_tasks_blocked()
-        with (catalog.metrics if is_registry else quorum.metrics).exported(server, registry):
+        with (catalog._metrics if is_registry else quorum.metrics).exported(server, registry):
             samples = [one for metric in registry.collect() for one in metric.samples]
 
     alerts = (Path(__file__).parents[2] / "deploy" / "alerts.yml").read_text()

@@ -21,15 +21,15 @@ from catalog import (
     connect,
     open_catalog,
 )
-from catalog.node.local.registrar import Registrar
-from catalog.node.lookups import Lookups
-from catalog.registry.keys.part import LOCKED, Keys
-from catalog.registry.keys.values import KeyChange
-from catalog.registry.services.checks import AliasCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import CheckState
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.steps import (
+from catalog._node.local.registrar import Registrar
+from catalog._node.lookups import Lookups
+from catalog._registry.keys.part import LOCKED, Keys
+from catalog._registry.keys.values import KeyChange
+from catalog._registry.services.checks import AliasCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.steps import (
     ExpectAbsent,
     PutKey,
     ReadKey,

@@ -20,11 +20,11 @@ import quorum
 import quorum.blocking
 import rumor
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
-from catalog.config.autopilot import AutopilotConfig
+from catalog._config.autopilot import AutopilotConfig
 from catalog.operator import Membership, Operator
 from quorum import health
+from quorum._cli.app import main
 from quorum.batteries import Counter
-from quorum.cli.app import main
 from quorumkit import free_ports
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"

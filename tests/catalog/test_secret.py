@@ -6,11 +6,11 @@ import pytest
 
 import catalog
 import quorum
-from catalog.cluster.keyring import load_keyring
-from catalog.config.open_ports import agent_warnings, check_protection
+from catalog._cluster.keyring import load_keyring
+from catalog._config.open_ports import agent_warnings, check_protection
 from catalog.operator import KeyAction, Membership
 from quorumkit import free_ports
-from quorumkit.secret import new_secret
+from quorumkit._secret import new_secret
 from tests.quorum.net.helpers import wait_until
 
 OLD, NEW = new_secret(), new_secret()

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from catalog import AgentConfig, ConfigError, Service, Status
-from catalog.registry.services.checks import ScriptCheck
+from catalog._registry.services.checks import ScriptCheck
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from attrs import Factory, define
 
 import quorum
 from catalog import AgentFailed, BaseRegistry, StartError
+from catalog._registry.calls import announce
 from catalog.operator import Operator
-from catalog.registry.calls import announce
 from catalog.testing import Cluster, open_cluster
 from quorum.batteries import Table
 

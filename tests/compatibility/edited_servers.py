@@ -14,9 +14,9 @@ import trio
 
 import catalog
 import quorum
+from quorum._objects.commands import command_of
+from quorum._trio.server import simulate_crash
 from quorum.batteries import Table
-from quorum.objects.commands import command_of
-from quorum.trio.server import simulate_crash
 
 CONFIG = quorum.Config(tail_entries=0, heartbeat=0.25)
 

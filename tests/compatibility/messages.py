@@ -6,18 +6,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+from catalog._port import channel
+from catalog._port.codec import encode_call
+from catalog._port.handshake import Hello
+from catalog._port.offers import call_of
 from catalog.operator import AgentStatus
-from catalog.port import channel
-from catalog.port.codec import encode_call
-from catalog.port.handshake import Hello
-from catalog.port.offers import call_of
-from quorum.core import messages as raft
+from quorum._core import messages as raft
+from quorum._remote import protocol
 from quorum.net import wire
-from quorum.net.framing import FrameReader, frame
-from quorum.remote import protocol
-from rumor.core import messages as gossip
-from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
-from rumor.wire.codec import LENGTH_BYTES, Wire, encode
+from quorum.net._framing import FrameReader, frame
+from rumor._core import messages as gossip
+from rumor._core.record_set import RecordChange, RecordDelta, RecordVersion
+from rumor.wire._codec import LENGTH_BYTES, Wire, encode
 
 
 class Samples(NamedTuple):

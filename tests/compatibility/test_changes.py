@@ -18,9 +18,9 @@ import catalog
 import quorum
 from catalog.operator import Operator
 from catalog.testing import open_cluster
+from quorum._objects.commands import command_of
 from quorum.batteries import Table
-from quorum.objects.commands import command_of
-from quorumkit.nursery import background_tasks
+from quorumkit._nursery import background_tasks
 from tests.quorum.calls.test_releases import Cluster
 
 NAMES = ("s1", "s2", "s3")

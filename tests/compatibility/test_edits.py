@@ -20,9 +20,9 @@ import pytest
 import trio
 
 from quorum import ConfigError, command, former_fields
+from quorum._objects.commands import command_of
 from quorum.errors import MachineTooOld, StateDiffers
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, Replicated
-from quorum.objects.commands import command_of
 from tests.compatibility.edited_servers import InClass, InRegistry, Release, Servers
 from tests.compatibility.test_changes import attrs_row, dataclass_row, model_row
 from tests.quorum.objects.test_replicated_object import log

@@ -12,9 +12,9 @@ import catalog
 import quorum
 import rumor
 from quorum import backup
-from quorum.cli.app import main
-from quorum.storage.record_format import ChainEnd, pack_record
-from rumor.trio.memory import MemoryNetwork
+from quorum._cli.app import main
+from quorum.storage._record_format import ChainEnd, pack_record
+from rumor._trio.memory import MemoryNetwork
 from tests.compatibility.write_samples import open_shop, settings_of
 
 EARLIER = "has format 2, .* not damaged: use the earlier release"

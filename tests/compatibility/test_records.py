@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from quorum import blocking
-from quorum.cli.app import main
+from quorum._cli.app import main
 from quorumkit import free_ports
 from tests.compatibility.conftest import unpacked
 from tests.compatibility.records import Shop

@@ -11,15 +11,15 @@ from attrs import evolve
 
 import catalog
 import quorum
-import rumor.snapshot
-from catalog.cluster.keyring import load_keyring
-from catalog.cluster.remembered import RememberedMembers
-from catalog.port.channel import PING
+import rumor._snapshot
+from catalog._cluster.keyring import load_keyring
+from catalog._cluster.remembered import RememberedMembers
+from catalog._port.channel import PING
+from quorum._cli.app import main
+from quorum._core.messages import Message
 from quorum.batteries import Schedules, every
-from quorum.cli.app import main
-from quorum.core.messages import Message
 from quorum.errors import MachineFailed
-from rumor.wire.fields import KINDS
+from rumor.wire._fields import KINDS
 from tests.compatibility import messages
 from tests.compatibility.conftest import unpacked
 from tests.compatibility.test_formats import files_in
@@ -129,6 +129,6 @@ def test_an_agent_reads_its_gossip_keys_and_members(release):
 
 def test_a_gossip_snapshot_is_read(release):
     """All of its records are understood."""
-    snapshot = rumor.snapshot.read((release / "gossip-snapshot").read_bytes())
+    snapshot = rumor._snapshot.read((release / "gossip-snapshot").read_bytes())
 
     assert ("blue", "a", ["b"]) == (snapshot.cluster, snapshot.name, [*snapshot.members])

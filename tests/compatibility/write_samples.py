@@ -21,7 +21,7 @@ import quorum
 import rumor
 from catalog.operator import KeyAction, Membership
 from quorum.batteries import Dict
-from rumor.trio.memory import MemoryNetwork
+from rumor._trio.memory import MemoryNetwork
 from tests.compatibility.messages import WIRE
 
 WIRE_SAMPLES = Path(__file__).with_name("wire")

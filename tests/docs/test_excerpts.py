@@ -17,7 +17,7 @@ import trio
 import catalog
 import rumor
 from catalog import parts
-from catalog.registry.access.rules import parse_rules
+from catalog._registry.access.rules import parse_rules
 from rumor.testing import MemoryNetwork
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"

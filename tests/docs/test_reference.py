@@ -61,10 +61,10 @@ def test_each_error_is_in_the_reference():
     public = {name: one for module in MODULES for name, one in public_names(module).items()}
     wanted = {
         name
-        for package in ("quorum", "rumor", "catalog")
-        for name, one in vars(import_module(f"{package}.errors")).items()
+        for package in ("quorum.errors", "rumor._errors", "catalog.errors")
+        for name, one in vars(import_module(package)).items()
         if isinstance(one, type) and issubclass(one, Exception)
-        if one.__module__ != "quorumkit.errors"  # these only add the outcome to a message
+        if one.__module__ != "quorumkit._errors"  # these only add the outcome to a message
         if name != "CallRefused"  # callers catch it as `Refused`
     }
     for owner in public.values():

@@ -22,7 +22,7 @@ from attrs import define, evolve, field
 
 from quorum import Config
 from quorum.testing import LINK_CHECKS
-from quorum.testing.link_cluster import NAMES, LinkCluster
+from quorum.testing._link_cluster import NAMES, LinkCluster
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 BusLink = runpy.run_path(str(EXAMPLES / "bus_link.py"))["BusLink"]

@@ -18,8 +18,8 @@ from benchmarks.hosts import obstacle
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
 from benchmarks.show import machine
-from quorum.bench.cluster import Program
-from quorum.bench.show import Bars, draw_charts
+from quorum._bench.cluster import Program
+from quorum._bench.show import Bars, draw_charts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
 

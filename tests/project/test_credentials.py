@@ -19,17 +19,17 @@ import truststore
 
 import catalog
 import quorum
-from catalog.config.agent import DEFAULT_CLUSTER
-from catalog.port import handshake
+from catalog._config.agent import DEFAULT_CLUSTER
+from catalog._port import handshake
+from quorum._remote import protocol
 from quorum.batteries import Counter
-from quorum.net.framing import MAGIC, PREFIX, frame
-from quorum.net.tls import SecretTls
+from quorum.net._framing import MAGIC, PREFIX, frame
+from quorum.net._tls import SecretTls
 from quorum.net.wire import Hello, encode_hello
-from quorum.remote import protocol
 from quorumkit import free_ports
-from quorumkit.addresses import parse_address
-from quorumkit.secret import new_secret
-from quorumkit.tls_contexts import PrivateContext
+from quorumkit._addresses import parse_address
+from quorumkit._secret import new_secret
+from quorumkit._tls_contexts import PrivateContext
 
 SECRET, CLUSTER = new_secret(), DEFAULT_CLUSTER
 SERVER, CLIENT = ("ann", "eve", "server.dc1.catalog"), ("eve", "web", "user.dc1.catalog")
@@ -190,10 +190,10 @@ async def test_unfinished_handshakes_shut_nobody_out(
 ):
     """The oldest ones make room, and none takes the place of a client."""
     for limit in (
-        "quorumkit.handshakes.HANDSHAKES_MAX",
-        "quorum.net.client_port.CLIENTS_MAX",
-        "quorum.net.tcp.CONNECTIONS_MAX",
-        "catalog.port.serving.CONNECTIONS_MAX",
+        "quorumkit._handshakes.HANDSHAKES_MAX",
+        "quorum.net._client_port.CLIENTS_MAX",
+        "quorum.net._tcp.CONNECTIONS_MAX",
+        "catalog._port.serving.CONNECTIONS_MAX",
     ):
         monkeypatch.setattr(limit, 4)
 

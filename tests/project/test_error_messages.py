@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from catalog._port.errors import error_of, failure_of
 from catalog.errors import NoLeader
-from catalog.port.errors import error_of, failure_of
 from quorum import errors
-from quorum.calls.retry import indeterminate, unavailable
-from quorum.remote.protocol import fields_of, result_of
-from quorumkit.errors import IN_DOUBT, NOT_WRITTEN
+from quorum._calls.retry import indeterminate, unavailable
+from quorum._remote.protocol import fields_of, result_of
+from quorumkit._errors import IN_DOUBT, NOT_WRITTEN
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = sorted([*ROOT.glob("src/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")])
@@ -24,7 +24,7 @@ OUTCOME = re.compile(
 )
 DRY_RUN = re.compile(r"dry run|--yes")
 """A command that only shows its plan reports that as its result, not as an error."""
-DEFINITIONS = {"src/quorumkit/errors.py", "src/quorum/errors.py", "src/rumor/errors.py"}
+DEFINITIONS = {"src/quorumkit/_errors.py", "src/quorum/errors.py", "src/rumor/_errors.py"}
 
 ERRORS = [
     (errors.Unavailable("too few voters answer"), NOT_WRITTEN),

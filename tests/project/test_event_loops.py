@@ -15,7 +15,7 @@ import quorum
 import rumor
 import rumor.aio
 import rumor.blocking
-from quorumkit.bridge import portal
+from quorumkit._bridge import portal
 
 FOR_TRIO_ONLY = {
     # `submit` returns a handle that only the trio thread may use; `propose` is built on it. A

@@ -176,16 +176,16 @@ def impurities(path: Path, allowed: set[str]) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("patterns", "allowed"),
     [
-        (["src/*/core/**/*.py", "src/quorum/pending/*.py", "src/quorum/codec.py"], set()),
+        (["src/*/_core/**/*.py", "src/quorum/pending/*.py", "src/quorum/codec.py"], set()),
         (["tests/simulation/raft/world/*.py"], {"cbor2"}),
         (
             [
-                "src/*/testing/simulat*.py",
-                "src/quorum/testing/client.py",
-                "src/quorum/testing/history.py",
-                "src/quorum/testing/reference.py",
-                "src/quorumkit/simulation/faults.py",
-                "src/quorumkit/simulation/run.py",
+                "src/*/testing/_simulat*.py",
+                "src/quorum/testing/_client.py",
+                "src/quorum/testing/_history.py",
+                "src/quorum/testing/_reference.py",
+                "src/quorumkit/_simulation/faults.py",
+                "src/quorumkit/_simulation/run.py",
             ],
             {"trio"},  # their trio has a virtual clock and a seeded order of tasks
         ),
@@ -222,9 +222,10 @@ def test_each_file_of_a_core_has_its_test_file(package):
         "effects",
         "statistics",
     }  # covered by the rules that use them
-    for path in (ROOT / "src" / package / "core").rglob("*.py"):
+    for path in (ROOT / "src" / package / "_core").rglob("*.py"):
         if path.stem not in exempt:
-            folder = ROOT / "tests" / path.parent.relative_to(ROOT / "src")
+            within = path.parent.relative_to(ROOT / "src" / package / "_core")
+            folder = ROOT / "tests" / package / "core" / within
             assert (folder / f"test_{path.stem}.py").exists(), path.name
 
 
@@ -241,6 +242,13 @@ def test_public_names_are_those_in_all():
         module = import_module(package)
         assert module.__doc__
         assert all(hasattr(module, name) for name in module.__all__)
+
+
+def test_a_path_shows_whether_its_module_is_public():
+    """The modules without an underscore in their paths are those of the reference."""
+    modules = imports_by_module([ROOT / "src"])
+
+    assert set(MODULES) == {name for name in modules if "._" not in name}
 
 
 def is_public(name: str) -> bool:

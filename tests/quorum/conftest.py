@@ -8,7 +8,7 @@ from attrs import define, field
 from quorum import Config
 from quorum.core import Entry
 from quorum.lowlevel import CommandMachine, Members
-from quorum.testing.cluster import Cluster
+from quorum.testing._cluster import Cluster
 
 NAMES = ("ann", "bob", "cem")
 
@@ -74,4 +74,4 @@ async def real_cluster(nursery) -> JournalCluster:
 @pytest.fixture
 def one_old_server(monkeypatch):
     """Leaders act as if a server had an older release, so only `upgrade` raises the version."""
-    monkeypatch.setattr("quorum.calls.releases.may_activate_release", lambda *_, **__: False)
+    monkeypatch.setattr("quorum._calls.releases.may_activate_release", lambda *_, **__: False)

@@ -12,10 +12,10 @@ import trio
 from attrs import define, field
 
 from quorum import Config
-from quorum.config import Tuning
+from quorum._config import Tuning
 from quorum.lowlevel import JournalStorage, Members, OnDisk, open_replica
-from quorum.testing.cluster import Cluster
-from quorumkit.durable_files import write_durably
+from quorum.testing._cluster import Cluster
+from quorumkit._durable_files import write_durably
 from tests.quorum.conftest import Journal
 
 NAMES = ("ann", "bob", "cem")

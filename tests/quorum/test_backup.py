@@ -8,12 +8,12 @@ import pytest
 from attrs import define
 
 import quorum
+from quorum._core.messages import SnapshotMark
+from quorum._machine.state_machine import snapshot_bytes
+from quorum._objects.replicated_object import with_sessions
 from quorum.backup import Backup
-from quorum.core.messages import SnapshotMark
 from quorum.errors import StorageError
-from quorum.machine.state_machine import snapshot_bytes
-from quorum.objects.replicated_object import with_sessions
-from quorum.storage.snapshot_file import pack_snapshot_head
+from quorum.storage._snapshot_file import pack_snapshot_head
 
 
 @define

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from quorum._core.messages import ENTRIES_MAX, Entries, Members, SnapshotMark
 from quorum.codec import pack, pack_mark, unpack, unpack_mark, unpack_members
-from quorum.core.messages import ENTRIES_MAX, Entries, Members, SnapshotMark
 
 NUMBERS = st.integers(0, 2**64 - 1)
 

@@ -1,4 +1,4 @@
-"""Tests of quorum.config."""
+"""Tests of `quorum.Config`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from attrs import fields
 
 from quorum import Config, ConfigError
-from quorum.config import tuned
+from quorum._config import tuned
 
 
 def test_help_describes_every_setting():

@@ -412,7 +412,8 @@ def test_servers_for_asyncio_and_threads_accept_clients():
         import quorum
 
         def over_tcp():
-            return settings() | {"links": quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0))}
+            links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0))
+            return settings() | {"links": links}
 
         async def run(arguments):
             async with aio.open_server(**arguments) as server:

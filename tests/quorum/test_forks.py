@@ -34,7 +34,9 @@ def in_worker(work):
 def own_replica():
     with tempfile.TemporaryDirectory() as directory:
         members = quorum.lowlevel.Members(["b"])
-        storage = quorum.lowlevel.JournalStorage(directory, node="b", cluster="own", members=members)
+        storage = quorum.lowlevel.JournalStorage(
+            directory, node="b", cluster="own", members=members
+        )
         links = quorum.lowlevel.MemoryNetwork().link("b")
         with blocking.open_replica("b", Counter(), storage=storage, links=links) as own:
             assert own.do(Counter.add) == 1
@@ -86,8 +88,8 @@ def test_a_worker_uses_the_client_that_its_parent_has_connected(style):
 
 HELD_LOCKS = """
 import os, signal, threading, time
-from quorumkit.bridge.portal import open_portal
-from quorumkit import bridge, caching
+from quorumkit._bridge.portal import open_portal
+from quorumkit import _bridge as bridge, _caching as caching
 
 bridge.portal.FORK_SECONDS_MAX = 60
 lock, begun = threading.Lock(), threading.Semaphore(0)

@@ -8,9 +8,9 @@ import pytest
 from attrs import evolve
 
 from quorum import Config
+from quorum._core.events import Recovered
+from quorum._core.messages import Members, SnapshotMark
 from quorum.core import Raft
-from quorum.core.events import Recovered
-from quorum.core.messages import Members, SnapshotMark
 from quorum.health import check
 
 

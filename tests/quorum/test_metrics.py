@@ -12,14 +12,14 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import quorum
+from quorum._config import tuned
+from quorum._trio.counters import Counters
 from quorum.batteries import Counter
 from quorum.blocking import open_replica
-from quorum.config import tuned
 from quorum.health import check
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorum.metrics import COUNTERS, GAUGES, exported
 from quorum.testing import open_cluster
-from quorum.trio.counters import Counters
 from tests.quorum.calls.test_batches import Notes
 from tests.quorum.calls.test_slow_calls import parts
 

@@ -15,9 +15,9 @@ import psutil
 import pytest
 
 from quorum import ConfigError, blocking, program
-from quorum.cli.app import main
+from quorum._cli.app import main
 from quorumkit import free_ports
-from quorumkit.secret import new_secret
+from quorumkit._secret import new_secret
 from tests.docs.test_web_applications import PATIENT, ROOT, wait_until
 from tests.quorum.net.test_tls import Issuer
 

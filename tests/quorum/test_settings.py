@@ -8,7 +8,7 @@ from attrs import evolve
 from quorum import Config, ConfigError
 from quorum.lowlevel import Members
 from quorum.settings import Settings, load_settings
-from quorumkit.simulation.seeds import SEED
+from quorumkit._simulation.seeds import SEED
 
 FILE = """
 name = "n1"

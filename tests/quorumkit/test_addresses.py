@@ -1,10 +1,10 @@
-"""Tests of quorumkit.addresses."""
+"""Tests of quorumkit._addresses."""
 
 from __future__ import annotations
 
 import pytest
 
-from quorumkit.addresses import address_list, format_address, parse_address
+from quorumkit._addresses import address_list, format_address, parse_address
 
 
 @pytest.mark.parametrize(

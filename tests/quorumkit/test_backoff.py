@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from random import Random
 
-from quorumkit.backoff import pauses
+from quorumkit._backoff import pauses
 
 
 def test_pauses_double_up_to_a_limit():

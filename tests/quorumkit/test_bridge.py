@@ -1,4 +1,4 @@
-"""Tests of quorumkit.bridge: callers in threads and in asyncio, and one thread that runs trio."""
+"""Tests of quorumkit._bridge: callers in threads and in asyncio, and one thread that runs trio."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ import quorum.blocking
 import rumor.blocking
 from quorum.batteries import Counter
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
-from quorumkit.bridge import from_threads
-from quorumkit.bridge.callers import immediate
-from quorumkit.bridge.from_asyncio import GATHER_CALLERS_MIN, AsyncioCallers, AsyncioIterator
-from quorumkit.bridge.from_asyncio import open_facade as tasks_entered
-from quorumkit.bridge.from_threads import (
+from quorumkit._bridge import from_threads
+from quorumkit._bridge.callers import immediate
+from quorumkit._bridge.from_asyncio import GATHER_CALLERS_MIN, AsyncioCallers, AsyncioIterator
+from quorumkit._bridge.from_asyncio import open_facade as tasks_entered
+from quorumkit._bridge.from_threads import (
     ThreadCallers,
     ThreadIterator,
     fail_after,
 )
-from quorumkit.bridge.from_threads import open_facade as threads_entered
-from quorumkit.bridge.portal import interrupted, not_started, open_portal
-from quorumkit.nursery import background_tasks
+from quorumkit._bridge.from_threads import open_facade as threads_entered
+from quorumkit._bridge.portal import interrupted, not_started, open_portal
+from quorumkit._nursery import background_tasks
 
 PATIENCE = 30.0
 

@@ -7,13 +7,13 @@ from textwrap import dedent
 
 import pytest
 
+from quorum._objects.commands import encode
 from quorum.lowlevel import Replicated
-from quorum.objects.commands import encode
 from tests.quorum.objects.test_mismatches import Shop, last_result
 
 PRELUDE = """
 import gc, sys
-from quorumkit import collector
+from quorumkit import _collector as collector
 
 # A collection takes as long as it has survivors, so the speed of this machine does not matter.
 visited = []
@@ -78,7 +78,7 @@ def test_connections_that_were_frozen_leave_nothing_behind(tmp_path):
         from quorumkit import free_ports
         from quorum import blocking
         from quorum.batteries import Dict
-        from quorumkit.secret import new_secret
+        from quorumkit._secret import new_secret
 
         CLIENTS = '''if True:
             import contextlib, sys

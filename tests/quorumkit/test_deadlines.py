@@ -7,7 +7,7 @@ from math import inf
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorumkit.deadlines import Deadlines
+from quorumkit._deadlines import Deadlines
 
 KEYS = ("a", "b", "c")
 

@@ -1,4 +1,4 @@
-"""Tests of quorumkit.dialler: its policy in virtual time, and its drivers on real sockets."""
+"""Tests of quorumkit._dialler: its policy in virtual time, and its drivers on real sockets."""
 
 import asyncio
 import errno
@@ -13,8 +13,8 @@ import pytest
 import trio
 import trio.testing
 
-from quorumkit.dialler import DialError, Dialler, on_asyncio, on_threads, on_trio
-from quorumkit.dialler.policy import BACKOFF_MAX, BACKOFF_MIN
+from quorumkit._dialler import DialError, Dialler, on_asyncio, on_threads, on_trio
+from quorumkit._dialler.policy import BACKOFF_MAX, BACKOFF_MIN
 
 ANN, BOB = ("ann.shop", 7000), ("bob.shop", 7000)
 SECONDS = 2.0
@@ -260,7 +260,7 @@ DRIVERS = pytest.mark.parametrize("dial", [dial_on_trio, dial_on_asyncio, dial_o
 @DRIVERS
 def test_each_driver_passes_a_closed_port_and_a_frozen_server(dial, monkeypatch):
     """The winner is given by name, so its lookup is real too."""
-    monkeypatch.setattr("quorumkit.dialler.policy.ATTEMPT_DELAY", 0.01)
+    monkeypatch.setattr("quorumkit._dialler.policy.ATTEMPT_DELAY", 0.01)
     with ExitStack() as stack:
         closed = stack.enter_context(socket.socket())
         closed.bind(("127.0.0.1", 0))

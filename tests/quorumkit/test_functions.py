@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from quorumkit.functions import Binder, is_deferred
+from quorumkit._functions import Binder, is_deferred
 
 
 def plain() -> Iterator[int]:

@@ -3,7 +3,7 @@
 import trio
 import trio.testing
 
-from quorumkit.handshakes import Handshakes
+from quorumkit._handshakes import Handshakes
 
 
 async def test_the_oldest_handshake_of_the_busiest_host_makes_room(nursery, autojump_clock):

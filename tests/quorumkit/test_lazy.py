@@ -27,13 +27,13 @@ def test_importing_the_package_loads_nothing_else():
 @pytest.mark.long
 def test_importing_a_module_loads_no_more_than_it_needs():
     """The settings of a server need no server."""
-    program = "import sys, quorum.config; print(*sys.modules)"
+    program = "import sys, quorum._config; print(*sys.modules)"
     line = [sys.executable, "-c", program]
 
     done = subprocess.run(line, capture_output=True, text=True, check=True)
 
     loaded = {name for name in done.stdout.split() if name.partition(".")[0] == "quorum"}
-    assert {"quorum", "quorum.config", "quorum.errors"} == loaded
+    assert {"quorum", "quorum._config", "quorum.errors"} == loaded
 
 
 @pytest.mark.parametrize("package", [catalog, quorum, rumor])
@@ -49,7 +49,7 @@ def test_a_package_in_a_zip_file_needs_its_stub(tmp_path, monkeypatch):
     with ZipFile(tmp_path / "bundle.zip", "w") as bundle:
         for package in ("whole", "stripped"):
             bundle.write(rumor.__file__, f"{package}/__init__.py")
-        bundle.writestr("whole/__init__.pyi", "from rumor.config import Config as Config")
+        bundle.writestr("whole/__init__.pyi", "from rumor._config import Config as Config")
     monkeypatch.syspath_prepend(tmp_path / "bundle.zip")
 
     assert rumor.Config is import_module("whole").Config
@@ -74,11 +74,11 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
     done = subprocess.run(line, capture_output=True, text=True, check=True)
 
     heavy = (
-        "quorum.trio",
-        "quorum.calls",
-        "rumor.trio",
-        "catalog.node.running",
-        "catalog.node.server",
+        "quorum._trio",
+        "quorum._calls",
+        "rumor._trio",
+        "catalog._node.running",
+        "catalog._node.server",
     )
     assert [] == [name for name in done.stdout.split() if name.startswith(heavy)]
 
@@ -116,7 +116,7 @@ def test_a_replica_in_memory_loads_no_tools_no_facades_and_no_extras():
     """So it opens sooner."""
     unneeded = (
         *("sqlite3", "pydantic"),
-        *("quorum.testing", "quorum.cli", "quorum.backup", "quorum.recover"),
+        *("quorum.testing", "quorum._cli", "quorum.backup", "quorum.recover"),
         *("quorum.aio", "quorum.blocking", "quorum.batteries", "asyncio", "rumor", "catalog"),
     )
 
@@ -138,7 +138,7 @@ def test_raft_and_gossip_load_only_their_four_libraries():
 def test_a_bundler_can_see_the_module_that_cbor2_needs():
     """Its compiled code imports one by name; without it, a bundled server stops at a command."""
     program = (
-        "import sys, cbor2, decimal, fractions, ipaddress, uuid, quorum.machine.result_codec\n"
+        "import sys, cbor2, decimal, fractions, ipaddress, uuid, quorum._machine.result_codec\n"
         "first = set(sys.modules); cbor2.dumps(decimal.Decimal(1))\n"
         "assert first == set(sys.modules), sys.modules.keys() - first"
     )

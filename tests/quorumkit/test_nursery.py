@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from quorumkit.nursery import background_tasks
+from quorumkit._nursery import background_tasks
 
 
 async def test_tasks_end_with_the_block():

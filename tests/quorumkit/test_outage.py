@@ -1,6 +1,6 @@
-"""Tests of quorumkit.outage."""
+"""Tests of quorumkit._outage."""
 
-from quorumkit.outage import REASONS_MAX, REMINDER_SECONDS, Outage
+from quorumkit._outage import REASONS_MAX, REMINDER_SECONDS, Outage
 
 
 def test_a_reason_is_logged_once_then_rarely_and_so_is_the_recovery():

@@ -1,14 +1,14 @@
 import subprocess
 import sys
 
-from quorumkit import ports
+from quorumkit import _ports as ports
 
 
 def test_a_port_that_is_not_bound_yet_is_given_to_no_other_process():
     """Two benchmarks or demos may start together. The other one is offered only our block."""
     first = ports.free_ports(1)[0] // ports.BLOCK_PORTS * ports.BLOCK_PORTS
     other = f"""
-from quorumkit import ports
+from quorumkit import _ports as ports
 ports.PORTS = range({first}, {first + ports.BLOCK_PORTS})
 ports.free_ports(1)
 """

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import trio
 
-from quorumkit import progress
-from quorumkit.progress import note_progress, show_progress
+from quorumkit import _progress as progress
+from quorumkit._progress import note_progress, show_progress
 
 
 def test_the_last_note_is_shown_while_the_work_goes_on(monkeypatch):

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from quorumkit.secret import new_secret, read_secret
-from quorumkit.secret_keys import SecretCertificates, derive_keys
+from quorumkit._secret import new_secret, read_secret
+from quorumkit._secret_keys import SecretCertificates, derive_keys
 
 SECRET = new_secret()
 INVALID = {

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 import trio
 
-from quorumkit.certificates import secret_contexts
-from quorumkit.secret import new_secret
-from quorumkit.streams import Encryption, TlsStream, encrypt_for, receive_next, send_now
+from quorumkit._certificates import secret_contexts
+from quorumkit._secret import new_secret
+from quorumkit._streams import Encryption, TlsStream, encrypt_for, receive_next, send_now
 
 Ends = tuple[TlsStream, TlsStream]
 

@@ -8,7 +8,7 @@ from catalog import AgentConfig
 from catalog.blocking import open_catalog
 from quorum import blocking
 from quorum.batteries import Counter
-from quorumkit.system import DEFAULT_SWITCH_SECONDS, SWITCH_SECONDS
+from quorumkit._system import DEFAULT_SWITCH_SECONDS, SWITCH_SECONDS
 
 
 @pytest.fixture(autouse=True)

@@ -21,14 +21,14 @@ import catalog
 import quorum
 import rumor
 from quorum import aio, blocking
+from quorum._objects import cattrs_types
+from quorum._objects.conversion import Form
 from quorum.batteries import Counter
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
-from quorum.objects import cattrs_types
-from quorum.objects.conversion import Form
-from quorum.storage.disk import RealDisk
+from quorum.storage._disk import RealDisk
 from quorum.testing import simulate
-from quorumkit import system
-from quorumkit.durable_files import write_durably
+from quorumkit import _system as system
+from quorumkit._durable_files import write_durably
 
 LIKE_WINDOWS = """
 import asyncio, filelock, os, pkgutil, select, signal, sys, tempfile, trio
@@ -36,8 +36,8 @@ from importlib import import_module
 sys.modules["fcntl"] = None
 del os.register_at_fork, os.fork, os.pread, os.pwrite, os.fdatasync, os.killpg, select.poll
 del signal.SIGHUP, signal.SIGKILL, os.O_CLOEXEC, os.O_DIRECTORY
-import quorumkit.system
-quorumkit.system.IS_WINDOWS = True
+import quorumkit._system
+quorumkit._system.IS_WINDOWS = True
 
 for package in ("quorum", "rumor", "catalog"):
     for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):

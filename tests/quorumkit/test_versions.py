@@ -7,7 +7,7 @@ from itertools import combinations_with_replacement, product, starmap
 
 import pytest
 
-from quorumkit.versions import Versions, negotiate
+from quorumkit._versions import Versions, negotiate
 
 agree = partial(negotiate, protocol="test", we="ann", they="bob", error=ValueError)
 

@@ -12,10 +12,10 @@ import pytest
 import trio
 from outcome import Value
 
-from quorumkit.bridge import wake_chain
-from quorumkit.bridge.callers import immediate
-from quorumkit.bridge.from_threads import ThreadCallers, fail_after
-from quorumkit.bridge.portal import open_portal
+from quorumkit._bridge import wake_chain
+from quorumkit._bridge.callers import immediate
+from quorumkit._bridge.from_threads import ThreadCallers, fail_after
+from quorumkit._bridge.portal import open_portal
 
 THREADS = 32
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from rumor.config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config, Tuning
-from rumor.core.messages import META_BYTES_MAX, NAME_BYTES_MAX, Alive, PingRequest
-from rumor.errors import ConfigError
-from rumor.wire.codec import CLUSTER_BYTES_MAX, Wire, encode
-from rumor.wire.fields import NATURAL_MAX
-from rumor.wire.sealing import OVERHEAD_BYTES
+from rumor._config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config, Tuning
+from rumor._core.messages import META_BYTES_MAX, NAME_BYTES_MAX, Alive, PingRequest
+from rumor._errors import ConfigError
+from rumor.wire._codec import CLUSTER_BYTES_MAX, Wire, encode
+from rumor.wire._fields import NATURAL_MAX
+from rumor.wire._sealing import OVERHEAD_BYTES
 
 
 @pytest.mark.parametrize("config", [Config.lan(), Config.wan(), Config.local()])

@@ -8,7 +8,7 @@ import pytest
 
 import rumor
 from rumor import AgentClosed, Joined, Keyring, Left, QueryInvalid, UserEvent, aio, blocking
-from rumor.trio.memory import MemoryNetwork
+from rumor._trio.memory import MemoryNetwork
 
 PATIENCE = 10.0
 

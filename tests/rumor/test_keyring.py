@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from rumor import ConfigError, Keyring, NotAuthentic
-from rumor.keyring import KEYS_MAX, TAG_BYTES
+from rumor._keyring import KEYS_MAX, TAG_BYTES
 
 OLD, NEW = b"o" * 32, b"n" * 16
 NONCE = bytes(12)

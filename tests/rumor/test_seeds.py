@@ -11,7 +11,7 @@ import dns.rrset
 import pytest
 import trio
 
-from rumor.seeds import ResolveError, resolve, seed_checksum
+from rumor._seeds import ResolveError, resolve, seed_checksum
 
 
 async def test_service_records_name_hosts_and_ports(monkeypatch: pytest.MonkeyPatch) -> None:

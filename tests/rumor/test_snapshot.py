@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.core.messages import NAME_BYTES_MAX
-from rumor.errors import ConfigError, ProtocolError
-from rumor.snapshot import (
+from rumor._core.messages import NAME_BYTES_MAX
+from rumor._errors import ConfigError, ProtocolError
+from rumor._snapshot import (
     COMPACT_BYTES_MIN,
     COUNT,
     LEFT,
@@ -28,7 +28,7 @@ from rumor.snapshot import (
     pack,
     read,
 )
-from rumor.wire.fields import NATURAL_MAX
+from rumor.wire._fields import NATURAL_MAX
 
 BOB, CYD = ("10.0.0.2", 7946), ("10.0.0.3", 7946)
 HISTORY: list[Record] = [
@@ -241,7 +241,7 @@ class Disk:
             return replace(path, target)
 
         monkeypatch.setattr(os, "write", do_write)
-        monkeypatch.setattr("quorumkit.system.fcntl", None)  # macOS would sync with it
+        monkeypatch.setattr("quorumkit._system.fcntl", None)  # macOS would sync with it
         monkeypatch.setattr(os, "fsync", do_sync)
         monkeypatch.setattr(os, "fdatasync", do_sync, raising=False)
         monkeypatch.setattr(Path, "replace", do_replace)

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from catalog.callers import UNRESTRICTED, needs_of
-from catalog.node.access.known_tokens import KnownTokens
-from catalog.node.local.registrations import Registration
-from catalog.node.server import RunningServer
-from catalog.port import handshake
-from catalog.registry import transactions
-from catalog.registry.access.authorizer import CheckedCaller
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.permissions import Permissions
-from catalog.registry.keys.values import KeyValue
-from quorum.objects.replicated_object import Replicated
-from quorum.remote.gate import Gate
+from catalog._callers import UNRESTRICTED, needs_of
+from catalog._node.access.known_tokens import KnownTokens
+from catalog._node.local.registrations import Registration
+from catalog._node.server import RunningServer
+from catalog._port import handshake
+from catalog._registry import transactions
+from catalog._registry.access.authorizer import CheckedCaller
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.permissions import Permissions
+from catalog._registry.keys.values import KeyValue
+from quorum._objects.replicated_object import Replicated
+from quorum._remote.gate import Gate
 from tests.sabotage.rows import Named, broken
 
 ACCESS = "tests/catalog/node/access/"
@@ -63,7 +63,7 @@ def certificate_role_ignored(patch):
 def commands_open_by_default(patch):
     """A method that declares no permission needs none."""
     patch.setattr(
-        "catalog.registry.base.needs_of",
+        "catalog._registry.base.needs_of",
         lambda method, *call: needs_of(method, *call) if hasattr(method, "needs") else [],
     )
 
@@ -132,7 +132,7 @@ def decided_before_the_log_is_applied(patch):
     async def nothing(*_, **__):
         pass
 
-    patch.setattr("quorum.replica.replica.LocalClient.read_barrier", nothing)
+    patch.setattr("quorum._replica.replica.LocalClient.read_barrier", nothing)
     patch.setattr(Gate, "_read", lambda gate, function: gate._server.look(function))
 
 

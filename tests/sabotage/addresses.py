@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorum.net.peer import Peer
-from quorum.net.tcp import TcpLinks
+from quorum.net._peer import Peer
+from quorum.net._tcp import TcpLinks
 from tests.sabotage.rows import Named, broken
 
 TESTS = "tests/quorum/net/test_own_address.py::"

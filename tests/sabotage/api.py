@@ -7,14 +7,16 @@ import re
 import pytest
 from attrs import frozen
 
-from quorum.batteries import Leases, leases, lock
-from quorum.calls.undo import Claim
-from quorum.core.extensions import clock, readiness
-from quorum.machine import local_errors
-from quorum.machine.sessions import Sessions
-from quorum.net.tcp import TcpLinks
-from quorum.objects.active_schema import ActiveSchema
-from quorum.objects.replicated_object import Replicated
+from quorum._calls.undo import Claim
+from quorum._core.extensions import clock, readiness
+from quorum._machine import local_errors
+from quorum._machine.sessions import Sessions
+from quorum._objects.active_schema import ActiveSchema
+from quorum._objects.replicated_object import Replicated
+from quorum.batteries import Leases
+from quorum.batteries import _leases as leases
+from quorum.batteries import _lock as lock
+from quorum.net._tcp import TcpLinks
 from tests.sabotage.rows import Named, Row, Verdict, broken
 from tests.simulation.api.run import SCENARIOS, run
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from quorum import Moment
-from quorum.calls.batches import Batches, CallBatch, QueuedCall
+from quorum._calls.batches import Batches, CallBatch, QueuedCall
+from quorum._machine.sessions import Sessions
+from quorum._remote.answers import Answers
 from quorum.lowlevel import Replicated
-from quorum.machine.sessions import Sessions
-from quorum.remote.answers import Answers
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
@@ -50,7 +50,7 @@ def moment_shared(patch):
 @broken(Named(MOMENTS + "numbers_grow_through_the_upgrade_a_snapshot_and_a_recovery"))
 def number_not_in_snapshots(patch):
     """A restarted server gives out numbers again."""
-    patch.setattr("quorum.objects.replicated_object.with_number", lambda _, data: data)
+    patch.setattr("quorum._objects.replicated_object.with_number", lambda _, data: data)
 
 
 @broken(Named(TESTS + "a_read_does_not_join_a_barrier_that_is_under_way"))
@@ -69,7 +69,7 @@ def read_joins_late(patch):
 @broken(Named(TESTS + "requests_are_limited_in_bytes[replica]"))
 def batch_of_any_size(patch):
     """The size of a call does not count."""
-    patch.setattr("quorum.calls.batches.CALL_OVERHEAD_BYTES", -4000)
+    patch.setattr("quorum._calls.batches.CALL_OVERHEAD_BYTES", -4000)
 
 
 @broken(Named(TESTS + "results_have_their_own_limits[replica]"))

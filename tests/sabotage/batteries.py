@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import trio
 
-from quorum.batteries import (
-    clock_vote,
-    job_records,
-    job_scheduler,
-    job_worker,
-    leases,
-    lock,
-    timetable,
-)
-from quorum.calls.undo import Claim
-from quorum.objects.batch_format import join_calls
-from quorum.remote.service import Service
-from quorumkit.leased import Leased
+from quorum._calls.undo import Claim
+from quorum._objects.batch_format import join_calls
+from quorum._remote.service import Service
+from quorum.batteries import _clock_vote as clock_vote
+from quorum.batteries import _job_records as job_records
+from quorum.batteries import _job_scheduler as job_scheduler
+from quorum.batteries import _job_worker as job_worker
+from quorum.batteries import _leases as leases
+from quorum.batteries import _lock as lock
+from quorum.batteries import _timetable as timetable
+from quorumkit._leased import Leased
 from tests.sabotage.rows import Named, broken
 
 

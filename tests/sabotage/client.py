@@ -7,12 +7,12 @@ import re
 import pytest
 from attrs import frozen
 
-from quorum.remote.core import choice
-from quorum.remote.core.client import ClientCore
-from quorum.remote.core.requests import ClientRequest
-from quorum.remote.core.session import SessionWindow
-from quorum.remote.drivers.on_threads import ThreadDriver
-from quorum.remote.service import Service
+from quorum._remote.core import choice
+from quorum._remote.core.client import ClientCore
+from quorum._remote.core.requests import ClientRequest
+from quorum._remote.core.session import SessionWindow
+from quorum._remote.drivers.on_threads import ThreadDriver
+from quorum._remote.service import Service
 from tests.sabotage.rows import Named, Row, Verdict, broken
 from tests.simulation.client.run import run
 from tests.simulation.raft.world.invariants import Violation

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core.effects import Send
-from quorum.core.extensions import confirmation, thrift
-from quorum.core.messages import ConfirmLeader, ConfirmReply
-from quorum.core.raft import Raft
+from quorum._core.effects import Send
+from quorum._core.extensions import confirmation, thrift
+from quorum._core.messages import ConfirmLeader, ConfirmReply
+from quorum._core.raft import Raft
 from tests.sabotage.mixes import PAUSES
 from tests.sabotage.rows import Orders, Scenario, Seeds, broken
 

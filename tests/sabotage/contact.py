@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorum.core import forwarding, raft
-from quorum.core.roles import on_part_received
+from quorum._core import forwarding, raft
+from quorum._core.roles import on_part_received
 from tests.sabotage.rows import Scenario, broken
 
 

@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from catalog import AgentConfig, Indeterminate
+from catalog._registry.keys.part import Keys
+from catalog._servers.servers import Servers
+from catalog._wan.pool import Pool
 from catalog.errors import NoServers
 from catalog.lowlevel import RunningNode
-from catalog.registry.keys.part import Keys
-from catalog.servers.servers import Servers
-from catalog.wan.pool import Pool
 from tests.sabotage.registry_runs import RegistryRuns, named
 from tests.sabotage.rows import broken
 

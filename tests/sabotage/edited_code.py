@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election
-from quorum.core.extensions import readiness
-from quorum.trio import clean_stop, replay_check, server
+from quorum._core import election
+from quorum._core.extensions import readiness
+from quorum._trio import clean_stop, replay_check, server
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
@@ -100,7 +100,7 @@ def replay_waits_for_a_leader(patch):
 )
 def constructor_changes_stored_values(patch):
     """What a new converter or `__post_init__` makes of a stored value replaces that value."""
-    patch.setattr("quorum.objects.stored_records._has_value", lambda *_: True)
+    patch.setattr("quorum._objects.stored_records._has_value", lambda *_: True)
 
 
 @broken(
@@ -110,16 +110,16 @@ def constructor_changes_stored_values(patch):
 )
 def calls_before_the_migration(patch):
     """The only server answers from the unconverted state for half a second."""
-    patch.setattr("quorum.calls.releases._migrates_alone", lambda *_: False)
+    patch.setattr("quorum._calls.releases._migrates_alone", lambda *_: False)
 
 
 @broken(Named(EDITED + "test_a_server_at_rest_starts_with_an_edit_after_a_power_cut"))
 def record_never_synced(patch):
     """A power cut loses the digest of the last calls."""
-    patch.setattr("quorum.trio.recorder.Recorder.keep_synced", _nothing)
+    patch.setattr("quorum._trio.recorder.Recorder.keep_synced", _nothing)
 
 
 @broken(Named(EDITED + "test_a_busy_server_is_compared_right_after_its_start"))
 def no_comparison_ordered(patch):
     """A restarted server waits for the next periodic comparison."""
-    patch.setattr("quorum.core.extensions.comparison._order_comparison", lambda *_: None)
+    patch.setattr("quorum._core.extensions.comparison._order_comparison", lambda *_: None)

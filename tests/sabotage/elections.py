@@ -6,11 +6,11 @@ from itertools import count
 
 from attrs import evolve
 
-from quorum.core import election, majority, roles, transfer
-from quorum.core.effects import Persist
-from quorum.core.messages import AppendEntries, Members
-from quorum.core.raft import Raft
-from quorum.core.state import State
+from quorum._core import election, majority, roles, transfer
+from quorum._core.effects import Persist
+from quorum._core.messages import AppendEntries, Members
+from quorum._core.raft import Raft
+from quorum._core.state import State
 from tests.sabotage.mixes import CHANGES, CRASHES, ELECTED, INSTANT, PAUSES, PLAIN
 from tests.sabotage.rows import CrashPoints, Named, Orders, Scenario, Seeds, broken
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
@@ -43,7 +43,7 @@ def vote_cleared(patch):
         follow(state, term, leader, because)
         state.vote = None
 
-    patch.setattr("quorum.core.replication.become_follower", sabotaged)
+    patch.setattr("quorum._core.replication.become_follower", sabotaged)
 
 
 @broken(
@@ -217,7 +217,7 @@ def learners_elect(patch):
 
     patch.setattr(election, "won", sabotaged)
     patch.setattr(
-        "quorum.core.messages.Members.is_voter", lambda members, name: name in members.everyone
+        "quorum._core.messages.Members.is_voter", lambda members, name: name in members.everyone
     )
 
 

@@ -7,14 +7,15 @@ from unittest.mock import AsyncMock
 
 from cbor2 import dumps
 
-from quorum.batteries import containers, sizes
-from quorum.calls.session import Session
-from quorum.machine import sessions
-from quorum.objects import listeners, table
-from quorum.objects.commands import CommandMethod
-from quorum.remote.gate import Gate
-from quorum.remote.service import Service
-from quorum.trio.loop import Loop
+from quorum._calls.session import Session
+from quorum._machine import sessions
+from quorum._objects import listeners, table
+from quorum._objects.commands import CommandMethod
+from quorum._remote.gate import Gate
+from quorum._remote.service import Service
+from quorum._trio.loop import Loop
+from quorum.batteries import _containers as containers
+from quorum.batteries import _sizes as sizes
 from tests.sabotage.rows import Named, broken
 
 TYPES = "tests/quorum/objects/test_application_types.py::"

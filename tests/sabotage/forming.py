@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from catalog.cluster import autopilot, bootstrap_task
-from catalog.cluster.autopilot_task import Autopilot
-from catalog.cluster.bootstrap import advance
-from catalog.cluster.membership import Membership
-from catalog.cluster.status import AgentStatus
-from catalog.port.identity import ClusterIdentity
-from rumor.wire.codec import Wire
+from catalog._cluster import autopilot, bootstrap_task
+from catalog._cluster.autopilot_task import Autopilot
+from catalog._cluster.bootstrap import advance
+from catalog._cluster.membership import Membership
+from catalog._cluster.status import AgentStatus
+from catalog._port.identity import ClusterIdentity
+from rumor.wire._codec import Wire
 from tests.sabotage.rows import Named, broken
 
 IDENTITY = "tests/catalog/cluster/test_identity.py::"
@@ -33,7 +33,7 @@ def gossip_without_a_cluster_id(patch):
 @broken(Named(IDENTITY + "test_a_new_agent_ignores_the_cluster_of_its_predecessor"))
 def called_into_another_cluster(patch):
     """An empty agent belongs to the first cluster that calls its name and address."""
-    patch.setattr("rumor.trio.agent.Agent.screen_calls", lambda *_: None)
+    patch.setattr("rumor._trio.agent.Agent.screen_calls", lambda *_: None)
 
 
 @broken(Named(IDENTITY + "test_a_founder_ignores_the_cluster_of_its_predecessor"))
@@ -51,7 +51,7 @@ def called_after_the_join(patch):
 @broken(Named(IDENTITY + "test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor"))
 def log_of_any_cluster(patch):
     """A server with an empty log follows the first leader that calls it."""
-    patch.setattr("quorum.net.tcp.TcpLinks._check_cluster", lambda *_: None)
+    patch.setattr("quorum.net._tcp.TcpLinks._check_cluster", lambda *_: None)
 
 
 @broken(Named(IDENTITY + "test_an_agent_that_has_used_a_recovered_cluster_knows_its_id"))

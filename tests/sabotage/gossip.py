@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from attrs import evolve, frozen
 
-from rumor.core import (
+from rumor._core import (
     anti_entropy,
     broadcasts,
     isolation,
@@ -28,15 +28,15 @@ from rumor.core import (
     updates,
     user_events,
 )
-from rumor.core.awareness import Awareness
-from rumor.core.broadcasts import Backlog, Priority
-from rumor.core.ledger import Ledger, Series
-from rumor.core.members import LIVE, Members, supersedes
-from rumor.core.messages import Alive, Dead, Health, Incarnation, Name, Peer, UserEvent
-from rumor.core.schedule import Schedule
-from rumor.core.state import State
-from rumor.core.suspicion import Suspicion
-from rumor.core.swim import Swim
+from rumor._core.awareness import Awareness
+from rumor._core.broadcasts import Backlog, Priority
+from rumor._core.ledger import Ledger, Series
+from rumor._core.members import LIVE, Members, supersedes
+from rumor._core.messages import Alive, Dead, Health, Incarnation, Name, Peer, UserEvent
+from rumor._core.schedule import Schedule
+from rumor._core.state import State
+from rumor._core.suspicion import Suspicion
+from rumor._core.swim import Swim
 from tests.sabotage.rows import Named, Row, Verdict, broken
 from tests.simulation.gossip import Report, run
 from tests.simulation.gossip.scenarios.isolation import measure

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from catalog.client import keep
-from catalog.registry.kept import KeptTable
-from catalog.servers.copies import Copies
+from catalog._client import keep
+from catalog._registry.kept import KeptTable
+from catalog._servers.copies import Copies
 from tests.sabotage.rows import Named, broken
 
 KEEP = "tests/catalog/client/test_keep.py::test_"

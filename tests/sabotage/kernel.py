@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from catalog.cluster.autopilot import ServerState
-from catalog.cluster.autopilot_task import Autopilot
+from catalog._cluster.autopilot import ServerState
+from catalog._cluster.autopilot_task import Autopilot
 from tests.sabotage.rows import Named, broken
 
 ADMISSION = "tests/catalog/cluster/test_admission.py::"
@@ -33,4 +33,4 @@ def returned_without_a_feature(patch):
 def counted_without_a_feature(patch):
     """Servers that replicate different things bootstrap a cluster."""
     same = property(lambda _: "registry", lambda *_: None)
-    patch.setattr("catalog.cluster.metadata.AgentMetadata.kind", same)
+    patch.setattr("catalog._cluster.metadata.AgentMetadata.kind", same)

@@ -1,4 +1,4 @@
-"""Broken rules of the read lease, in the order of `quorum.core.lease`."""
+"""Broken rules of the read lease, in the order of `quorum._core.lease`."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from math import inf
 
 from attrs import evolve
 
-from quorum.core import lease, membership, reads
-from quorum.trio.lease_reads import LeaseReads
-from quorum.trio.loop import Loop
+from quorum._core import lease, membership, reads
+from quorum._trio.lease_reads import LeaseReads
+from quorum._trio.loop import Loop
 from tests.sabotage.mixes import LEASES, WITHIN_LEASES
 from tests.sabotage.rows import Named, Scenario, Seeds, broken
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election, membership, replication, snapshots
-from quorum.core.log import Log
-from quorum.core.majority import reached, won
-from quorum.core.messages import Entries, Members
-from quorum.core.progress import Mode, Progress
-from quorum.core.raft import Raft
+from quorum._core import election, membership, replication, snapshots
+from quorum._core.log import Log
+from quorum._core.majority import reached, won
+from quorum._core.messages import Entries, Members
+from quorum._core.progress import Mode, Progress
+from quorum._core.raft import Raft
 from tests.sabotage.mixes import CHANGES, CRASHES
 from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
@@ -26,7 +26,7 @@ def one_majority_commits(patch):
     def sabotaged(members, values, absent):
         return reached(evolve(members, outgoing=()), values, absent)
 
-    patch.setattr("quorum.core.state.reached", sabotaged)
+    patch.setattr("quorum._core.state.reached", sabotaged)
 
 
 @broken(Seeds("Election", {"faults": CHANGES}))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorum.config import Config, Tuning
+from quorum._config import Config, Tuning
 from tests.simulation.raft.world import Faults
 
 CHANGES = Faults(

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from catalog.port.serving import _Calls
+from catalog._port.serving import _Calls
 from quorum import settings
-from quorumkit.dialler import policy
-from quorumkit.waiting_room import WaitingRoom
-from rumor.core import updates
+from quorumkit._dialler import policy
+from quorumkit._waiting_room import WaitingRoom
+from rumor._core import updates
 from tests.sabotage.replicas import COMPARISON
 from tests.sabotage.rows import Named, broken
 
@@ -54,7 +54,7 @@ def slow_transfers_time_out(patch):
 @broken(Named(f"{BEHIND}a_subscription_leaves_a_frozen_server"))
 def missed_pings_go_unnoticed(patch):
     """A subscription stays at a frozen server until its connection ends."""
-    patch.setattr("quorum.remote.core.connection.ClientConnection.check", lambda _: None)
+    patch.setattr("quorum._remote.core.connection.ClientConnection.check", lambda _: None)
 
 
 @broken(Named(f"{CONFLICTS}a_process_that_changes_its_address_is_no_rival"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorum.trio.applier import Applier
+from quorum._trio.applier import Applier
 from tests.sabotage.rows import Named, broken
 
 HOST = "tests/quorum/trio/test_machine_host.py"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election, membership, replication, snapshots, transfer
-from quorum.core.effects import Answer
-from quorum.core.extensions import identity, screening
-from quorum.core.messages import Members
-from quorum.core.state import State
+from quorum._core import election, membership, replication, snapshots, transfer
+from quorum._core.effects import Answer
+from quorum._core.extensions import identity, screening
+from quorum._core.messages import Members
+from quorum._core.state import State
 from tests.sabotage.rows import Named, Scenario, Seeds, broken
 from tests.simulation.raft.world import Faults
 
@@ -166,4 +166,4 @@ def every_round_remembered(patch):
 def snapshot_not_verified(patch):
     """Lets a snapshot replace the log without comparing its copy."""
     for module in ("layouts", "object_snapshot"):
-        patch.setattr(f"quorum.objects.{module}.differ", lambda *_: False)
+        patch.setattr(f"quorum._objects.{module}.differ", lambda *_: False)

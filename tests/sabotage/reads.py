@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election, forwarding, membership, reads
-from quorum.core.extensions import thrift
-from quorum.core.majority import reached, won
-from quorum.core.messages import ReadIndex, ReadIndexReply
-from quorum.core.raft import Raft
-from quorum.core.state import State
-from quorum.pending.requests import Pending
-from quorum.trio.futures import SharedWaiter, Waiter
+from quorum._core import election, forwarding, membership, reads
+from quorum._core.extensions import thrift
+from quorum._core.majority import reached, won
+from quorum._core.messages import ReadIndex, ReadIndexReply
+from quorum._core.raft import Raft
+from quorum._core.state import State
+from quorum._trio.futures import SharedWaiter, Waiter
+from quorum.pending._requests import Pending
 from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
 STALE = "Read linearizability"

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from rumor.core import records, updates
-from rumor.core.members import LIVE
-from rumor.core.record_set import RecordChange, RecordDelta, RecordSet
+from rumor._core import records, updates
+from rumor._core.members import LIVE
+from rumor._core.record_set import RecordChange, RecordDelta, RecordSet
 from tests.sabotage.gossip import Chaos, nothing
 from tests.sabotage.rows import Named, Row, broken
 from tests.simulation.gossip import record_chaos

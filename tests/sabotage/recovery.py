@@ -5,19 +5,20 @@ from __future__ import annotations
 from attrs import evolve
 
 from catalog import BaseRegistry
-from quorum.batteries import Leases, lock
-from quorum.calls import retry
-from quorum.core import membership
-from quorum.core.extensions import readiness
-from quorum.core.state import State
-from quorum.machine.sessions import Sessions
-from quorum.net.memory import MemoryLink
-from quorum.net.tcp import TcpLinks
-from quorum.pending.requests import Pending
-from quorum.remote.core import cluster
+from quorum._calls import retry
+from quorum._core import membership
+from quorum._core.extensions import readiness
+from quorum._core.state import State
+from quorum._machine.sessions import Sessions
+from quorum._remote.core import cluster
+from quorum._trio import recovery, server
+from quorum.batteries import Leases
+from quorum.batteries import _lock as lock
+from quorum.net._memory import MemoryLink
+from quorum.net._tcp import TcpLinks
+from quorum.pending._requests import Pending
 from quorum.settings import Settings
-from quorum.storage import backup_target
-from quorum.trio import recovery, server
+from quorum.storage import _backup_target as backup_target
 from tests.sabotage.rows import Named, broken
 
 BACKUP = "tests/quorum/cli/test_backup.py::test_"
@@ -108,7 +109,7 @@ def bootstrap_without_search(patch):
 )
 def bootstrap_without_listening(patch):
     """On a link of the user's own, a founder with an empty disk does not wait for its cluster."""
-    patch.setattr("quorum.trio.loop.SEARCH_TIMEOUTS", 0)
+    patch.setattr("quorum._trio.loop.SEARCH_TIMEOUTS", 0)
 
 
 WIPED = "test_a_wiped_majority_founds_no_second_cluster_while_the_survivor_is_down"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from catalog.node.local.owners import Owners
-from catalog.node.local.registrations import LocalState
+from catalog._node.local.owners import Owners
+from catalog._node.local.registrations import LocalState
 from tests.sabotage.rows import Named, broken
 
 OWNERS = "tests/catalog/node/local/test_owners.py::test_"

@@ -16,25 +16,25 @@ import trio
 from attrs import evolve
 
 import quorum
-from catalog.client.locks import LiveSession
-from catalog.client.subscriptions import BaseSubscription
-from catalog.cluster import leader_task
-from catalog.node import reconcile
-from catalog.node.local import anti_entropy
-from catalog.node.local.anti_entropy import AntiEntropy
-from catalog.node.local.sync_interval import SyncInterval
-from catalog.registry import calls
-from catalog.registry.keys.part import Keys
-from catalog.registry.services import tables
-from catalog.registry.services.part import Services
-from catalog.registry.sessions import part as sessions
-from catalog.registry.timers import Timers
-from catalog.registry.transactions import Transactions, _attempt
-from catalog.servers.copies import Copy
-from catalog.servers.options import Consistency
-from catalog.servers.servers import Results, Servers, nothing
-from quorum.objects import replicated_object
-from quorum.objects.running import RUNNING
+from catalog._client.locks import LiveSession
+from catalog._client.subscriptions import BaseSubscription
+from catalog._cluster import leader_task
+from catalog._node import reconcile
+from catalog._node.local import anti_entropy
+from catalog._node.local.anti_entropy import AntiEntropy
+from catalog._node.local.sync_interval import SyncInterval
+from catalog._registry import calls
+from catalog._registry.keys.part import Keys
+from catalog._registry.services import tables
+from catalog._registry.services.part import Services
+from catalog._registry.sessions import part as sessions
+from catalog._registry.timers import Timers
+from catalog._registry.transactions import Transactions, _attempt
+from catalog._servers.copies import Copy
+from catalog._servers.options import Consistency
+from catalog._servers.servers import Results, Servers, nothing
+from quorum._objects import replicated_object
+from quorum._objects.running import RUNNING
 from tests.sabotage import api, datacenters
 from tests.sabotage.registry_runs import RegistryRuns, named
 from tests.sabotage.rows import Row, broken
@@ -124,13 +124,13 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
 @broken(named("registry/keys/test_part.py::test_cas_compares_the_modify_index"))
 def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
     """Compare and set writes without comparing the index."""
-    patch.setattr("catalog.registry.keys.part.check_cas", lambda *_: None)
+    patch.setattr("catalog._registry.keys.part.check_cas", lambda *_: None)
 
 
 @broken(named("registry/keys/test_part.py::test_a_rollback_restores_the_table"))
 def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
     """What a command changed before its refusal stays."""
-    patch.setattr("quorum.objects.table.on_failure", lambda _undo: None)
+    patch.setattr("quorum._objects.table.on_failure", lambda _undo: None)
 
 
 @broken(named("registry/test_transactions.py::test_nothing_remains_of_a_transaction_that_fails"))
@@ -142,20 +142,20 @@ def failed_transaction_not_undone(patch: pytest.MonkeyPatch) -> None:
 @broken(named("servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]"))
 def arguments_not_validated(patch: pytest.MonkeyPatch) -> None:
     """A server logs values that no constructor would accept."""
-    patch.setattr("catalog.registry.base.validate", lambda _: None)
+    patch.setattr("catalog._registry.base.validate", lambda _: None)
 
 
 @broken(named("registry/test_old_entries.py::test_stricter_validators_change_no_result"))
 def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
     """A command runs validators when it is applied: a later version would refuse old entries."""
-    patch.setattr("catalog.registry.calls.evolve_unchecked", evolve)
+    patch.setattr("catalog._registry.calls.evolve_unchecked", evolve)
 
 
 @broken(RegistryRuns("Replica"))
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     """A server applies an entry by the time at which this server happens to apply it."""
     now = calls.now
-    patch.setattr("catalog.registry.timers.now", lambda: evolve(now(), time=trio.current_time()))
+    patch.setattr("catalog._registry.timers.now", lambda: evolve(now(), time=trio.current_time()))
 
 
 @broken(named("test_promise.py::test_a_command_is_applied_once_if_the_leader_dies_with_its_answer"))
@@ -248,13 +248,13 @@ def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
 @broken(named("servers/test_copies.py::test_readers_share_a_read_and_take_turns"))
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
-    patch.setattr("catalog.turns.TURNS_PER_ROUND", sys.maxsize)
+    patch.setattr("catalog._turns.TURNS_PER_ROUND", sys.maxsize)
 
 
 @broken(named("port/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The agent's port decodes CBOR tags, some of which take seconds."""
-    patch.setattr("catalog.port.codec.options_for_values", lambda _size: {})
+    patch.setattr("catalog._port.codec.options_for_values", lambda _size: {})
 
 
 # --- copies and subscriptions -----------------------------------------------------------------
@@ -270,7 +270,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
 @broken(named("servers/test_behind.py::test_a_subscription_goes_on_at_another_server"))
 def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
     """A copy stays with its server while that is behind, and takes its silence for no news."""
-    patch.setattr("quorumkit.waiting_room.WaitingRoom.send_away", lambda *_: None)
+    patch.setattr("quorumkit._waiting_room.WaitingRoom.send_away", lambda *_: None)
     patch.setattr(Results, "connected", property(lambda _: True))
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from quorum import Moment
-from quorum.calls import retry
-from quorum.core.extensions import versions
-from quorum.machine import state_machine
-from quorum.objects.active_schema import ActiveSchema, release_of
-from quorum.objects.replicated_object import Replicated
-from quorum.objects.translation import Translator
-from quorum.replica import replica
-from quorum.trio import applier
+from quorum._calls import retry
+from quorum._core.extensions import versions
+from quorum._machine import state_machine
+from quorum._objects.active_schema import ActiveSchema, release_of
+from quorum._objects.replicated_object import Replicated
+from quorum._objects.translation import Translator
+from quorum._replica import replica
+from quorum._trio import applier
 from tests.sabotage.rows import Named, broken
 
 TESTS = "tests/quorum/calls/test_releases.py"
@@ -78,7 +78,7 @@ def outdated_rehearsal_accepted(patch):
 def migrations_not_compared(patch):
     """Takes two releases for one if they differ only in a migration."""
     patch.setattr(
-        "quorum.objects.replicated_object.release_of", lambda schemas, _: release_of(schemas, [])
+        "quorum._objects.replicated_object.release_of", lambda schemas, _: release_of(schemas, [])
     )
 
 
@@ -108,19 +108,19 @@ def changed_default_accepted(patch):
 @broken(Named(ROLLBACKS + "test_a_release_is_not_recorded_while_a_member_has_another_one"))
 def other_releases_overlooked(patch):
     """Records the leader's schema while other servers have an older one."""
-    patch.setattr("quorum.core.extensions.statistics.other_releases", lambda _state: ())
+    patch.setattr("quorum._core.extensions.statistics.other_releases", lambda _state: ())
 
 
 @broken(Named(f"{TESTS}::test_mixed_founders_begin_with_the_oldest_release"))
 def oldest_founder_overlooked(patch):
     """Records the schema of the first leader, although other founders lack parts of it."""
-    patch.setattr("quorum.core.extensions.statistics.oldest_voter", lambda _state: None)
+    patch.setattr("quorum._core.extensions.statistics.oldest_voter", lambda _state: None)
 
 
 @broken(Named(f"{TESTS}::test_a_new_cluster_begins_at_the_newest_version"))
 def first_command_does_not_wait(patch):
     """Applies the first command of a new cluster before its migrations."""
-    patch.setattr("quorum.calls.releases.WAIT_SECONDS", 0)
+    patch.setattr("quorum._calls.releases.WAIT_SECONDS", 0)
 
 
 @broken(Named(f"{EDITS}::test_after_a_clean_stop"))
@@ -132,7 +132,7 @@ def stored_values_dropped(patch):
 @broken(Named(f"{EDITS}::test_after_a_clean_stop"))
 def renumbered_enum_overlooked(patch):
     """Reads a stored member of an enum as the one that has its number now."""
-    patch.setattr("quorum.objects.translation._has_moved", lambda *_: False)
+    patch.setattr("quorum._objects.translation._has_moved", lambda *_: False)
 
 
 @broken(Named(f"{COMMANDS}::test_calls_that_reach_a_moment_share_no_index"))
@@ -144,4 +144,4 @@ def inner_commands_share_an_index(patch):
 @broken(Named(ROLLBACKS + "test_a_call_that_a_member_lacks_is_refused"))
 def rollback_refuses_nothing(patch):
     """The servers ignore that a member has gone back to an earlier release."""
-    patch.setattr("quorum.objects.other_releases.OtherReleases.refusal", lambda *_: "")
+    patch.setattr("quorum._objects.other_releases.OtherReleases.refusal", lambda *_: "")

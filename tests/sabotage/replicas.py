@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import lease
-from quorum.core.extensions import comparison, outvoted
-from quorum.core.raft import Raft
-from quorum.machine import local_errors
-from quorum.objects import object_graph
-from quorum.objects.active_schema import ActiveSchema
-from quorum.trio.offloader import Offloader
+from quorum._core import lease
+from quorum._core.extensions import comparison, outvoted
+from quorum._core.raft import Raft
+from quorum._machine import local_errors
+from quorum._objects import object_graph
+from quorum._objects.active_schema import ActiveSchema
+from quorum._trio.offloader import Offloader
 from tests.sabotage.rows import Named, broken
 
 ERRORS = "tests/quorum/machine/test_local_errors.py::"
@@ -36,26 +36,26 @@ def callers_error_stops_the_server(patch):
 @broken(Named(SHARED + "test_an_object_in_several_places_is_restored_as_one"))
 def shared_object_restored_twice(patch):
     """A snapshot makes two objects of one."""
-    patch.setattr("quorum.objects.object_snapshot.shared_places", lambda _: [])
+    patch.setattr("quorum._objects.object_snapshot.shared_places", lambda _: [])
 
 
 @broken(Named(COLUMNS + "test_a_class_that_runs_its_own_code_is_read_back"))
 def columns_trust_every_class(patch):
     """A snapshot holds records that their class would change when they are restored."""
-    patch.setattr("quorum.objects.columns.only_stores_fields", lambda _: True)
+    patch.setattr("quorum._objects.columns.only_stores_fields", lambda _: True)
 
 
 @broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
 def columns_lose_other_attributes(patch):
     """A snapshot drops an attribute that is no field."""
-    patch.setattr("quorum.objects.layouts.are_only_parts", lambda *_: True)
+    patch.setattr("quorum._objects.layouts.are_only_parts", lambda *_: True)
 
 
 @broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
 def columns_accept_subclasses(patch):
     """A snapshot turns an object of a subclass into one of its base class."""
     patch.setattr(
-        "quorum.objects.layouts._are_all",
+        "quorum._objects.layouts._are_all",
         lambda kind, values: all(isinstance(one, kind) for one in values),
     )
 
@@ -63,7 +63,7 @@ def columns_accept_subclasses(patch):
 @broken(Named(LAYOUTS + "test_an_argument_with_an_attribute_that_is_no_field_is_refused"))
 def every_record_is_proven(patch):
     """An argument loses an attribute that is no field."""
-    patch.setattr("quorum.objects.layouts.Records.proves", lambda *_: True)
+    patch.setattr("quorum._objects.layouts.Records.proves", lambda *_: True)
 
 
 @broken(Named(LAYOUTS + "test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest"))

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import forwarding, majority, replication
-from quorum.core.durability import DurabilityGate
-from quorum.core.effects import Persist
-from quorum.core.log import Log
-from quorum.core.majority import reached
-from quorum.core.messages import AppendReply, Members
-from quorum.core.progress import Mode, Progress
-from quorum.core.raft import Raft
-from quorum.core.state import State
-from quorum.machine.state_machine import CommandMachine, Failed
+from quorum._core import forwarding, majority, replication
+from quorum._core.durability import DurabilityGate
+from quorum._core.effects import Persist
+from quorum._core.log import Log
+from quorum._core.majority import reached
+from quorum._core.messages import AppendReply, Members
+from quorum._core.progress import Mode, Progress
+from quorum._core.raft import Raft
+from quorum._core.state import State
+from quorum._machine.state_machine import CommandMachine, Failed
 from tests.sabotage.mixes import CHANGES, CRASHES, INSTANT, LOGS, NARROW_LINKS
 from tests.sabotage.rows import CrashPoints, Named, Orders, Scenario, Seeds, broken
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
@@ -109,7 +109,7 @@ def learners_commit(patch):
         return max(reached(it, values, absent) for it in (members, evolve(members, voters=voters)))
 
     patch.setattr(Members, "counts", lambda *_: True)
-    patch.setattr("quorum.core.state.reached", sabotaged)
+    patch.setattr("quorum._core.state.reached", sabotaged)
 
 
 @broken(Seeds("Log Matching"), Orders("Log Matching", 2, 11, {"requests": 1, "repeats": 1}))

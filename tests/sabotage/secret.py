@@ -6,9 +6,9 @@ import ssl
 
 from attrs import evolve
 
-from quorum.remote.joining import Joiner
+from quorum._remote.joining import Joiner
 from quorum.settings import Settings
-from quorumkit.secret_keys import SecretCertificates
+from quorumkit._secret_keys import SecretCertificates
 from tests.sabotage.rows import Named, broken
 
 SECRET = "tests/quorum/replica/test_secret.py::"
@@ -62,7 +62,7 @@ CREDENTIALS = "tests/project/test_credentials.py::"
 @broken(Named(CREDENTIALS + "test_only_our_own_authority_counts[standard-files-class]"))
 def client_calls_as_a_server(patch):
     """A client's certificate opens a connection of Raft."""
-    patch.setattr("quorum.net.tls.Tls.is_client", lambda *_: False)
+    patch.setattr("quorum.net._tls.Tls.is_client", lambda *_: False)
 
 
 @broken(Named(CREDENTIALS + "test_only_our_own_authority_counts[standard-secret-class]"))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core.extensions import clock
-from quorum.core.state import State
-from quorum.machine import session_snapshot as session_image
-from quorum.machine.session_requests import Request, parse
-from quorum.machine.sessions import Sessions, _Session
+from quorum._core.extensions import clock
+from quorum._core.state import State
+from quorum._machine import session_snapshot as session_image
+from quorum._machine.session_requests import Request, parse
+from quorum._machine.sessions import Sessions, _Session
 from tests.sabotage.mixes import CRASHES
 from tests.sabotage.rows import Named, Seeds, broken
 
@@ -40,7 +40,7 @@ def results_left_out_of_snapshots(patch):
     def sabotaged(image):
         return pack(evolve(image, rows=tuple(evolve(row, results=()) for row in image.rows)))
 
-    patch.setattr("quorum.machine.sessions.session_image.pack", sabotaged)
+    patch.setattr("quorum._machine.sessions.session_image.pack", sabotaged)
 
 
 @broken(Seeds(REPEATED, {"steps": 800}))

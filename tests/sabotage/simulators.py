@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 
-from quorum.testing import reference
-from quorum.testing.simulated_cluster import SimulatedCluster
-from quorumkit.simulation import seeds
+from quorum.testing import _reference as reference
+from quorum.testing._simulated_cluster import SimulatedCluster
+from quorumkit._simulation import seeds
 from rumor import RumorError
-from rumor.testing import simulation
+from rumor.testing import _simulation as simulation
 from tests.sabotage.rows import Named, broken
 
 QUORUM = "tests/simulation/test_quorum_simulate.py::"

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from quorum.storage import journal_storage, recovery
-from quorum.storage.journal_files import JournalFiles
-from quorum.storage.record_format import Tail, judge_tail
-from quorum.storage.replay import Replay
-from quorum.storage.segment_writer import SegmentWriter
+from quorum.storage import _journal_storage as journal_storage
+from quorum.storage import _recovery as recovery
+from quorum.storage._journal_files import JournalFiles
+from quorum.storage._record_format import Tail, judge_tail
+from quorum.storage._replay import Replay
+from quorum.storage._segment_writer import SegmentWriter
 from tests.quorum.storage.faulty_disk import FaultyDisk, _FaultyFile
 from tests.sabotage.rows import Named, broken
 

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from catalog import Service, TtlCheck
-from catalog.node.lookups import Lookups
-from catalog.registry.services.checks import Status
+from catalog._node.lookups import Lookups
+from catalog._registry.services.checks import Status
 from tests.simulation.registry.chaos import config_of, quiet, report_of
 from tests.simulation.registry.invariants import Invariants
 from tests.simulation.registry.loops import deterministic

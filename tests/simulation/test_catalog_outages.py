@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from catalog import Consistency
-from catalog.node import lookups
-from catalog.node.local.writer import NodeWriter
-from catalog.registry.access.authorizer import CheckedCaller
+from catalog._node import lookups
+from catalog._node.local.writer import NodeWriter
+from catalog._registry.access.authorizer import CheckedCaller
 from tests.simulation.registry import outages
 
 

@@ -9,7 +9,7 @@ import pytest
 from quorum import Config
 from quorum.core import Proposed
 from quorum.lowlevel import Members
-from quorum.testing.link_cluster import Lines
+from quorum.testing._link_cluster import Lines
 from tests.sabotage.mixes import NARROW_LINKS
 from tests.simulation.raft.world import Faults, run
 from tests.simulation.raft.world.faults import Pace

@@ -13,9 +13,9 @@ import pytest
 import trio
 from attrs import define, frozen
 
+from quorum._objects.commands import command_of, encode
 from quorum.batteries import Counter, Dict, LeaseLost, Lock, Locks, Queue, Set, Value, hold
 from quorum.lowlevel import Replicated
-from quorum.objects.commands import command_of, encode
 from quorum.testing import Client, simulate
 from tests.simulation.raft.world import run
 

@@ -9,9 +9,9 @@ from itertools import pairwise
 import pytest
 
 from quorum import Indeterminate, Stopped, Unavailable
-from quorum.net.connection import RECEIVING
-from quorum.net.framing import frame
-from quorum.remote.core.requests import READ, WATCH
+from quorum._remote.core.requests import READ, WATCH
+from quorum.net._connection import RECEIVING
+from quorum.net._framing import frame
 from tests.simulation.client.run import run
 from tests.simulation.client.world import NAMES, TIMEOUT, World
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from quorum.core import election
+from quorum._core import election
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.exhaustive import Budget, Search
 from tests.simulation.raft.local import Servers, digest, fork

@@ -29,21 +29,17 @@ from attrs import define
 from trio.testing import MockClock
 
 from quorum import Indeterminate, Moment
-from quorum.batteries import (
-    Run,
-    Schedules,
-    clock_vote,
-    every,
-    job_records,
-    job_scheduler,
-    job_worker,
-    jobs,
-    lock,
-    schedules,
-)
-from quorum.config import Config
+from quorum._config import Config
+from quorum.batteries import Run, Schedules, every
+from quorum.batteries import _clock_vote as clock_vote
+from quorum.batteries import _job_records as job_records
+from quorum.batteries import _job_scheduler as job_scheduler
+from quorum.batteries import _job_worker as job_worker
+from quorum.batteries import _jobs as jobs
+from quorum.batteries import _lock as lock
+from quorum.batteries import _schedules as schedules
 from quorum.testing import open_cluster
-from quorumkit.simulation.scheduling import seeded
+from quorumkit._simulation.scheduling import seeded
 
 SCALE = 480
 LIMITS = {

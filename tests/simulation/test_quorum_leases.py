@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from attrs import evolve
 
-from quorum.core.effects import Refusal, Refuse
+from quorum._core.effects import Refusal, Refuse
 from tests.sabotage.mixes import LEASES, WITHIN_LEASES
 from tests.simulation.raft.world import run
 from tests.simulation.raft.world.clients import Clients

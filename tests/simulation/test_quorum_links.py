@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorum.config import tuned
+from quorum._config import tuned
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.links import CONFIG, HEAL, HOLD_MIN, PLAIN, play
 from tests.simulation.raft.topologies import (
@@ -181,13 +181,13 @@ def test_without_check_quorum_a_deaf_leader_stops_all(monkeypatch):
     assert situation.electable
     assert not play(situation, hold=HOLD_MIN, config=config).live
     assert play(situation, hold=HOLD_MIN).live
-    monkeypatch.setattr("quorum.core.raft.check_quorum", lambda _: None)
+    monkeypatch.setattr("quorum._core.raft.check_quorum", lambda _: None)
     assert ["a>b a>c bc, a led"] == judge([situation])
 
 
 def test_a_violation_is_found(monkeypatch, capsys):
     """It counts as an outcome, with what was broken, and as exit status 1."""
-    monkeypatch.setattr("quorum.core.election.won", lambda *_: True)
+    monkeypatch.setattr("quorum._core.election.won", lambda *_: True)
 
     assert main(["--links", "2", "--hold", "13"]) == 1
     assert "Vote durability" in capsys.readouterr().out

@@ -10,9 +10,9 @@ from random import Random
 import pytest
 from attrs import define, evolve
 
-from quorum.config import Config, Tuning
-from quorum.core.events import MembersProposed
-from quorum.core.messages import Members
+from quorum._config import Config, Tuning
+from quorum._core.events import MembersProposed
+from quorum._core.messages import Members
 from tests.simulation.raft.world.faults import Faults, Pace
 from tests.simulation.raft.world.machines import ListsWorkload
 from tests.simulation.raft.world.nemesis import Nemesis

@@ -11,10 +11,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorum.config import Config, Tuning
-from quorum.core.messages import Members
-from quorum.machine.state_machine import CommandMachine
-from quorum.storage.journal_files import JournalFiles
+from quorum._config import Config, Tuning
+from quorum._core.messages import Members
+from quorum._machine.state_machine import CommandMachine
+from quorum.storage._journal_files import JournalFiles
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.soak import soak
 from tests.simulation.raft.world import Faults, Report, run
@@ -205,7 +205,7 @@ def test_the_command_prints_one_json_object(capsys):
 
 def test_a_violation_says_how_to_see_it_again(capsys, monkeypatch):
     """The command exits with status 1, and prints how to replay the seed."""
-    monkeypatch.setattr("quorum.core.election.won", lambda *_: True)
+    monkeypatch.setattr("quorum._core.election.won", lambda *_: True)
 
     assert main(["--seeds", "1", "--first", "3", "--steps", "300"]) == 1
 

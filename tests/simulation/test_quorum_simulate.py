@@ -20,7 +20,7 @@ from quorum.batteries import LeaseLost, hold
 from quorum.batteries import Lock as Lease
 from quorum.lowlevel import CommandMachine, open_session
 from quorum.testing import SimulationFailed, simulate
-from quorum.testing.determinism import CAUSES
+from quorum.testing._determinism import CAUSES
 
 
 class Counter(CommandMachine):
@@ -556,7 +556,7 @@ def test_a_holder_that_trusts_its_lease_for_too_long_is_found(monkeypatch):
     """Another client acquires the lock while the holder is partitioned."""
     simulate(Lease, workload=work_alone, seconds=6.0, seeds=range(5))
 
-    monkeypatch.setattr("quorum.batteries.lock.TRUSTED", 5.0)
+    monkeypatch.setattr("quorum.batteries._lock.TRUSTED", 5.0)
     assert "two at a time" in found_in(Lease, work_alone, seconds=6.0)
 
 

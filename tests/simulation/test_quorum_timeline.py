@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from quorum.core.effects import Role
+from quorum._core.effects import Role
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.world import run
 from tests.simulation.raft.world.pages import text
@@ -72,7 +72,7 @@ def test_messages_of_a_run_end_as_the_network_decides():
 
 def test_the_command_writes_the_trace(tmp_path, capsys, monkeypatch):
     """The files go into the named directory, and stdout remains one JSON object."""
-    monkeypatch.setattr("quorum.core.election.won", lambda *_: True)
+    monkeypatch.setattr("quorum._core.election.won", lambda *_: True)
     options = ["--first", "3", "--seeds", "1", "--steps", "300", "--json", "--trace", str(tmp_path)]
     assert main(options) == 1
 

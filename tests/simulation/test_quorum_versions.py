@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
+from quorum._core.events import Proposed, UpgradeProposed
+from quorum._core.extensions import versions
+from quorum._machine.state_machine import StateMachine
 from quorum.core import Entry
-from quorum.core.events import Proposed, UpgradeProposed
-from quorum.core.extensions import versions
 from quorum.errors import MachineTooOld
 from quorum.lowlevel import CommandMachine, Members
-from quorum.machine.state_machine import StateMachine
 from tests.simulation.raft.world.faults import Faults, Pace, draw_config
 from tests.simulation.raft.world.machines import Workload
 from tests.simulation.raft.world.nemesis import Nemesis

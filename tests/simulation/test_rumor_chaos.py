@@ -96,7 +96,7 @@ def test_a_finding_says_how_to_see_it_again(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The command fails, and what it prints can be typed to get the same finding."""
-    monkeypatch.setattr("rumor.core.updates._refute", lambda *_: None)
+    monkeypatch.setattr("rumor._core.updates._refute", lambda *_: None)
     assert main(["--seeds", "1", "--first", "4", "--nodes", "5", "--periods", "60"]) == 1
     text = capsys.readouterr().out
     command = text.split("replay: ")[1].split("\n")[0]

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from rumor.core.effects import SendReply
-from rumor.core.events import RequestReceived
-from rumor.core.messages import Leave, Push, Suspect
+from rumor._core.effects import SendReply
+from rumor._core.events import RequestReceived
+from rumor._core.messages import Leave, Push, Suspect
 from tests.rumor.core.bench import Bench, only
 from tests.simulation.gossip.scenarios.partition import is_whole
 from tests.simulation.gossip.world import World

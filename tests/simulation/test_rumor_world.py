@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from rumor.config import Config, Tuning
-from rumor.core.effects import Failed, Left, Notification, Reaped, Send, Suspected
-from rumor.core.messages import (
+from rumor._config import Config, Tuning
+from rumor._core.effects import Failed, Left, Notification, Reaped, Send, Suspected
+from rumor._core.messages import (
     Ack,
     Alive,
     Gossip,

@@ -33,16 +33,16 @@ import quorum.blocking
 import quorum.testing
 import rumor.testing
 from catalog import AgentConfig, Status
-from catalog.node.local import probes
+from catalog._node.local import probes
 from quorum import Config
+from quorum._config import Tuning
+from quorum._core.messages import SnapshotMark
 from quorum.batteries import Counter
-from quorum.config import Tuning
-from quorum.core.messages import SnapshotMark
 from quorum.errors import SnapshotFailed
 from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica
 from quorumkit import free_ports
-from quorumkit.system import IS_WINDOWS
-from rumor.trio.ports import open_sockets
+from quorumkit._system import IS_WINDOWS
+from rumor._trio.ports import open_sockets
 from tests.docs.test_readme import example
 from tests.simulation.test_rumor_simulate import Presence, everybody_is_seen
 

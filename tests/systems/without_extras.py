@@ -27,12 +27,12 @@ ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests)$")
 
 
 def http_check() -> object:
-    probes = import_module("catalog.node.local.probes")
+    probes = import_module("catalog._node.local.probes")
     return trio.run(probes.get, probes.HttpCheck("http://127.0.0.1/"), None)
 
 
 def srv_records() -> object:
-    return trio.run(import_module("rumor.seeds")._look_up_service, "_gossip._tcp.example.org")
+    return trio.run(import_module("rumor._seeds")._look_up_service, "_gossip._tcp.example.org")
 
 
 USES: list[tuple[str, Callable[[], object]]] = [
@@ -43,8 +43,8 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("metrics", lambda: import_module("quorum.metrics")),
     ("metrics", lambda: import_module("quorum.monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
-    ("metrics", lambda: import_module("catalog.metrics")),
-    ("plot", lambda: import_module("quorum.bench.show").plot_file("rates.png")),
+    ("metrics", lambda: import_module("catalog._metrics")),
+    ("plot", lambda: import_module("quorum._bench.show").plot_file("rates.png")),
 ]
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from catalog import AgentConfig, Service
-from catalog.registry.services.checks import Definition, Probe
+from catalog._registry.services.checks import Definition, Probe
 from catalog_agent.cli.app import build_app
 from catalog_agent.cli.config_file import CHECKS, TABLES, Settings, parse_settings
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import zlib
 
 from catalog_agent.features.restores import Restores
-from quorum.core.messages import SnapshotMark
-from quorum.storage.snapshot_file import pack_snapshot_head
+from quorum._core.messages import SnapshotMark
+from quorum.storage._snapshot_file import pack_snapshot_head
 from tests.catalog.stores import Store
 
 

@@ -21,15 +21,15 @@ from random import Random
 
 import trio
 from catalog import AgentConfig, Service, open_catalog
-from catalog.node.local.probes import PROBES
-from catalog.registry.services.checks import UnixCheck
+from catalog._node.local.probes import PROBES
+from catalog._registry.services.checks import UnixCheck
 from catalog_agent.cli import main
 from catalog_agent.cli.config_file import CHECKS
 from catalog_agent.http.app import ROUTES
-from quorum.config import Config
-from quorum.core.events import Recovered
-from quorum.core.messages import Members, SnapshotMark
-from quorum.core.raft import Raft
+from quorum._config import Config
+from quorum._core.events import Recovered
+from quorum._core.messages import Members, SnapshotMark
+from quorum._core.raft import Raft
 
 async def use():
     assert CHECKS["unix"] is UnixCheck

@@ -15,9 +15,9 @@ import trio
 from attrs import define, field
 
 from catalog import connect
-from catalog.api import Catalog
+from catalog._api import Catalog
+from catalog._registry.keys.values import KeyValue
 from catalog.errors import CatalogError, Refused, Unavailable
-from catalog.registry.keys.values import KeyValue
 from catalog_agent.demo.processes import Child, Supervisor
 from quorumkit import free_ports
 from tests.simulation.raft.world.linearizability import Operation, unexplained

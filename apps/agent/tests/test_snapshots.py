@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from apps.agent.tests.backups import backup_of
 from apps.agent.tests.features.test_restore import Leasing
 from catalog import AgentConfig, ProtocolError, Service, connect
-from catalog.registry.keys.part import Keys
+from catalog._registry.keys.part import Keys
 from catalog_agent.registry import AgentRegistry, open_agent
 from catalog_agent.snapshots import archived, describe, restore, save, unpack
 from tests.catalog.stores import Store

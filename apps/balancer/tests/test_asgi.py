@@ -19,7 +19,7 @@ from catalog import (
     TtlCheck,
     blocking,
 )
-from catalog.node.local.persistence import REGISTRATIONS
+from catalog._node.local.persistence import REGISTRATIONS
 from catalog.parts import Registrar
 from catalog_balancer import Registered, asgi
 

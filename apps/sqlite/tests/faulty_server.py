@@ -11,8 +11,8 @@ from collections import defaultdict, deque
 from pathlib import Path
 from threading import Event
 
-from quorum.core import lease
-from quorum.storage.disk import _RealFile
+from quorum._core import lease
+from quorum.storage._disk import _RealFile
 from quorum_sqlite import cli, frames, machine, pages, server, session, shared
 from quorum_sqlite.machine import PageMachine
 from quorum_sqlite.writer import Writer

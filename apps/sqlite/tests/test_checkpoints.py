@@ -28,7 +28,7 @@ from quorum_sqlite.checkpoints import Checkpoints
 from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.machine import Step
 from quorum_sqlite.protocol import PAGE
-from quorumkit import durable_files
+from quorumkit import _durable_files as durable_files
 
 
 @pytest.fixture

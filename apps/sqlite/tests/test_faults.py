@@ -30,7 +30,7 @@ from apps.sqlite.tests.cluster import (
     wait_until,
 )
 from quorum import blocking
-from quorum.cli.app import main as quorum_command
+from quorum._cli.app import main as quorum_command
 from quorum_sqlite import cli, is_outcome_unknown, ordinary_files
 from quorum_sqlite.protocol import SOCKET_NAME
 

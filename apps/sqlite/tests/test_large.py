@@ -15,8 +15,8 @@ import pytest
 
 from apps.sqlite.tests.cluster import NAMES, ROOT, Cluster, wait_until
 from apps.sqlite.tests.test_faults import kill
-from quorum.cli.app import main as quorum_command
-from quorum.trio import backup_file
+from quorum._cli.app import main as quorum_command
+from quorum._trio import backup_file
 from quorum_sqlite import cli, ordinary_files
 
 pytestmark = pytest.mark.long

@@ -15,7 +15,7 @@ import pytest
 
 import quorum_sqlite
 from apps.sqlite.tests.cluster import PATIENCE, ROOT, run_python, wait_until
-from quorum.cli.app import main as quorum_command
+from quorum._cli.app import main as quorum_command
 from quorum_sqlite import cli, ordinary_files
 from quorum_sqlite.protocol import SOCKET_NAME
 from quorumkit import free_ports

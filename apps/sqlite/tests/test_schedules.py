@@ -11,11 +11,11 @@ import cbor2
 import pytest
 
 from apps.sqlite.tests.cluster import PATIENCE, Cluster
+from quorum._cli.app import main as quorum_command
+from quorum._machine.session_requests import open_request
 from quorum.batteries import Schedules, every, hold
 from quorum.blocking import connect
-from quorum.cli.app import main as quorum_command
 from quorum.lowlevel import Replicated
-from quorum.machine.session_requests import open_request
 from quorum_sqlite.machine import Step
 from quorum_sqlite.schedules import is_call
 

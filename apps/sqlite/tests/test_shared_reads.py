@@ -18,7 +18,7 @@ import pytest
 
 from apps.sqlite.tests.cluster import NAMES, PATIENCE, ROOT, Cluster, reason, run_python, wait_until
 from apps.sqlite.tests.test_faults import Bank, freeze, kill, leader_of, partition, wipe
-from quorum.cli.app import main as quorum_command
+from quorum._cli.app import main as quorum_command
 from quorum_sqlite.redo_log import BOOT_ID
 from quorum_sqlite.shared import SEALED_FILES_MAX, SHARED_NAME
 

@@ -11,8 +11,8 @@
 See `docs/reference/simulations.md`.
 """
 
-from catalog.testing.cluster import Cluster, open_cluster
-from catalog.testing.simulation import simulate
-from quorumkit.simulation.seeds import SimulationFailed
+from catalog.testing._cluster import Cluster, open_cluster
+from catalog.testing._simulation import simulate
+from quorumkit._simulation.seeds import SimulationFailed
 
 __all__ = ["Cluster", "SimulationFailed", "open_cluster", "simulate"]

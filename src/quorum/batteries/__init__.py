@@ -9,6 +9,6 @@ app.prices)`. Every command is applied exactly once. The annotation gives the ty
 values, as in `Dict[str, Job]`.
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

@@ -3,6 +3,6 @@
 A transport of your own implements `Link`. `quorum.testing.LINK_CHECKS` tests it.
 """
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # lazy, so that `wire` loads without trio

@@ -1,10 +1,10 @@
 """The wire format of the handshake, the messages and snapshot chunks.
 
-A connection is a sequence of frames (`quorum.net.framing`), each with one body of this module. The
+A connection is a sequence of frames (`quorum.net._framing`), each with one body of this module. The
 first one each way is a `Hello`; its purpose decides what follows: messages, or one
 `InstallSnapshot` and its chunks. A body is version u8 · type u8 · fields.
 
-A `Hello` offers a range of versions (`quorumkit.versions`), and its layout is the same in all of
+A `Hello` offers a range of versions (`quorumkit._versions`), and its layout is the same in all of
 them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five texts · additions of
 later releases, which are ignored. The first addition is an optional `Announcement`: index u64 · two
 lengths u16 · two addresses. All other bodies have the highest version that both ends offer.
@@ -29,11 +29,10 @@ from typing import Any, assert_never
 
 from attrs import astuple, frozen
 
-from quorum.codec import COMMANDS_MAX, pack, pack_mark, unpack, unpack_mark, unpack_members
-from quorum.config import Config
-from quorum.core.effects import Refusal
-from quorum.core.extensions.lineage import check_clusters
-from quorum.core.messages import (
+from quorum._config import Config
+from quorum._core.effects import Refusal
+from quorum._core.extensions.lineage import check_clusters
+from quorum._core.messages import (
     ANONYMOUS,
     DIGEST_BYTES,
     DIGESTS_MAX,
@@ -65,10 +64,11 @@ from quorum.core.messages import (
     check_name,
     read_version,
 )
+from quorum.codec import COMMANDS_MAX, pack, pack_mark, unpack, unpack_mark, unpack_members
 from quorum.errors import ProtocolError, WrongCluster
-from quorum.net.framing import FRAME_BYTES_MAX
-from quorumkit.addresses import Address, format_address, parse_address
-from quorumkit.versions import Versions, negotiate
+from quorum.net._framing import FRAME_BYTES_MAX
+from quorumkit._addresses import Address, format_address, parse_address
+from quorumkit._versions import Versions, negotiate
 
 __all__ = [
     "Hello",
@@ -99,7 +99,7 @@ class Purpose(IntEnum):
 
 @frozen
 class Announcement:
-    """A server's own addresses in its handshake; see `quorum.net.addresses`."""
+    """A server's own addresses in its handshake; see `quorum.net._addresses`."""
 
     given: Address | None = None
     """Its own entry in the setting `members`."""

@@ -11,11 +11,11 @@ from pathlib import Path
 from random import Random, SystemRandom
 from typing import Protocol
 
-from quorum.core.effects import Persist, Trim
-from quorum.core.events import Recovered
-from quorum.core.messages import Members, ServerId, SnapshotMark
+from quorum._core.effects import Persist, Trim
+from quorum._core.events import Recovered
+from quorum._core.messages import Members, ServerId, SnapshotMark
+from quorum._machine.state_machine import SnapshotData
 from quorum.errors import ConfigError
-from quorum.machine.state_machine import SnapshotData
 
 __all__ = ["IncomingSnapshot", "SnapshotData", "Storage", "StoredSnapshot", "new_server_id"]
 

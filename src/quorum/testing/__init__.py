@@ -20,16 +20,16 @@ Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK
 See `docs/reference/simulations.md`.
 """
 
-from quorum.testing.client import Client
-from quorum.testing.cluster import Cluster, open_cluster
-from quorum.testing.determinism import check_machine
-from quorum.testing.link_checks import LINK_CHECKS, LinkCheck
-from quorum.testing.link_cluster import LinkFactory
-from quorum.testing.simulation import simulate
-from quorum.testing.storages import STORAGE_CHECKS, StorageCheck, StorageFactory
-from quorum.testing.upgrade import check_upgrade
-from quorum.trio.server import simulate_crash
-from quorumkit.simulation.seeds import SimulationFailed
+from quorum._trio.server import simulate_crash
+from quorum.testing._client import Client
+from quorum.testing._cluster import Cluster, open_cluster
+from quorum.testing._determinism import check_machine
+from quorum.testing._link_checks import LINK_CHECKS, LinkCheck
+from quorum.testing._link_cluster import LinkFactory
+from quorum.testing._simulation import simulate
+from quorum.testing._storages import STORAGE_CHECKS, StorageCheck, StorageFactory
+from quorum.testing._upgrade import check_upgrade
+from quorumkit._simulation.seeds import SimulationFailed
 
 __all__ = [
     "LINK_CHECKS",

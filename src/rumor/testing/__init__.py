@@ -29,9 +29,9 @@ cut off and come back, in virtual time and from a seed::
 of your own. See `docs/reference/simulations.md`.
 """
 
-from quorumkit.simulation.seeds import SimulationFailed
-from rumor.testing.port_checks import PORT_CHECKS
-from rumor.testing.simulation import Application, simulate
-from rumor.trio.memory import MemoryNetwork
+from quorumkit._simulation.seeds import SimulationFailed
+from rumor._trio.memory import MemoryNetwork
+from rumor.testing._port_checks import PORT_CHECKS
+from rumor.testing._simulation import Application, simulate
 
 __all__ = ["PORT_CHECKS", "Application", "MemoryNetwork", "SimulationFailed", "simulate"]

@@ -1,5 +1,5 @@
 """Gossip as bytes: the codec of datagrams, the limits of its formats, and the snapshot file."""
 
-from quorumkit.lazy import lazy_names
+from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

@@ -22,9 +22,9 @@ from catalog import (
     RowLost,
     needs,
 )
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
-from catalog.registry.kept import Holders, RowHeld
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
+from catalog._registry.kept import Holders, RowHeld
 from catalog.testing import open_cluster
 from examples.gpus import Gpus, Worker, stay_listed
 

@@ -9,13 +9,12 @@ import trio
 from attrs import evolve
 
 from catalog import AccessConfig, PermissionDenied
-from catalog.errors import Refusal
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
-from catalog.registry.keys.values import KeyChange
-from catalog.registry.services.checks import Status
-from catalog.registry.services.values import CheckState, Node, Service
-from catalog.registry.steps import (
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
+from catalog._registry.keys.values import KeyChange
+from catalog._registry.services.checks import Status
+from catalog._registry.services.values import CheckState, Node, Service
+from catalog._registry.steps import (
     ExpectAbsent,
     PutKey,
     ReadTree,
@@ -23,7 +22,8 @@ from catalog.registry.steps import (
     RegisterNode,
     RegisterService,
 )
-from catalog.registry.transactions import Aborted, Transactions
+from catalog._registry.transactions import Aborted, Transactions
+from catalog.errors import Refusal
 from catalog.testing import open_cluster
 
 ACCESS = AccessConfig(enabled=True, default_policy="deny", initial_management="root")

@@ -11,12 +11,12 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import api
+from catalog import _api as api
+from catalog._registry.services.checks import Status
+from catalog._registry.services.values import CheckState, Node
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.steps import DeleteKey, DestroySession, PutKey, RegisterCheck, RegisterNode
 from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
-from catalog.registry.services.checks import Status
-from catalog.registry.services.values import CheckState, Node
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.steps import DeleteKey, DestroySession, PutKey, RegisterCheck, RegisterNode
 from tests.catalog.registry.steps import health, write
 from tests.catalog.stores import Store
 

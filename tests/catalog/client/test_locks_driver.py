@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import NoServers, Refused, Service, SessionLost, connect
-from catalog.registry.keys.part import LOCK_DELAYED
+from catalog._registry.keys.part import LOCK_DELAYED
 
 PATIENCE = 40.0
 

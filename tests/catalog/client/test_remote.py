@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from catalog import NoServers, Service
-from catalog.client.remote import WATCH_SECONDS, RemoteAgent
-from catalog.node.local.registrar import Registrar
+from catalog._client.remote import WATCH_SECONDS, RemoteAgent
+from catalog._node.local.registrar import Registrar
+from catalog._registry.keys.part import Keys
 from catalog.operator import AgentStatus, Operator
-from catalog.registry.keys.part import Keys
 from catalog.testing import open_cluster
 from tests.catalog.jobs import Jobs
 
@@ -88,7 +88,7 @@ async def test_followers_report_an_outage_despite_a_long_hold(autojump_clock):
 
 def test_a_client_does_not_import_the_code_of_a_server():
     """It would take time and memory in each worker of a web server."""
-    code = "import sys; from catalog import connect; print('quorum.trio.server' in sys.modules)"
+    code = "import sys; from catalog import connect; print('quorum._trio.server' in sys.modules)"
 
     assert "False" == subprocess.check_output([sys.executable, "-c", code], text=True).strip()
 

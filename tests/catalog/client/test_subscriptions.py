@@ -10,16 +10,16 @@ import trio
 from attrs import evolve
 from trio.testing import wait_all_tasks_blocked
 
-from catalog.client import subscriptions
-from catalog.client.subscriptions import Subscribing, Subscription
+from catalog._client import subscriptions
+from catalog._client.subscriptions import Subscribing, Subscription
+from catalog._registry.calls import Reply
+from catalog._registry.keys.values import KeyChange
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Change, ChangeKind, Instance, Node, Service, View
+from catalog._servers.servers import Servers
 from catalog.errors import NoPath, NoServers
-from catalog.registry.calls import Reply
-from catalog.registry.keys.values import KeyChange
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Change, ChangeKind, Instance, Node, Service, View
-from catalog.servers.servers import Servers
 from catalog.testing import open_cluster
-from quorumkit.nursery import background_task
+from quorumkit._nursery import background_task
 
 ADDED, UPDATED, REMOVED = ChangeKind.ADDED, ChangeKind.UPDATED, ChangeKind.REMOVED
 

@@ -12,7 +12,7 @@ from attrs import Factory, define, evolve
 import quorum
 from catalog import AccessConfig, AgentConfig, BaseRegistry
 from catalog.testing import Cluster, open_cluster
-from catalog.testing.cluster import Configure
+from catalog.testing._cluster import Configure
 from quorum.batteries import Table
 
 
@@ -132,18 +132,23 @@ async def test_servers_with_and_without_access_control_found_no_cluster(autojump
 @pytest.mark.long
 def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
     """So it works for any state machine."""
-    code = "import sys, catalog.node.replicated; print(*sys.modules)"
+    code = "import sys, catalog._node.replicated; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
-    assert [] == [one for one in loaded if one.startswith("catalog.registry.base")]
+    assert [] == [one for one in loaded if one.startswith("catalog._registry.base")]
 
 
 @pytest.mark.long
 def test_a_client_agent_does_not_load_raft():
     """That would be a sixth of the time of its start. It shares types and sessions with it."""
-    needed = {"quorum.core", "quorum.core.messages"}
-    needed |= {"quorum.trio", "quorum.calls.releases", "quorum.calls.retry", "quorum.calls.session"}
-    code = "import sys, catalog.standard; print(*sys.modules)"
+    needed = {"quorum._core", "quorum._core.messages"}
+    needed |= {
+        "quorum._trio",
+        "quorum._calls.releases",
+        "quorum._calls.retry",
+        "quorum._calls.session",
+    }
+    code = "import sys, catalog._standard; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
-    assert needed >= {one for one in loaded if one.startswith(("quorum.core", "quorum.trio"))}
+    assert needed >= {one for one in loaded if one.startswith(("quorum._core", "quorum._trio"))}

@@ -7,14 +7,14 @@ from attrs import evolve
 from hypothesis import event, given
 from hypothesis import strategies as st
 
-from catalog.cluster.autopilot import (
+from catalog._cluster.autopilot import (
     GossipStatus,
     HealthTracker,
     ServerState,
     decide,
     without,
 )
-from catalog.config.autopilot import AutopilotConfig
+from catalog._config.autopilot import AutopilotConfig
 from catalog.limits import SERVERS_MAX
 from quorum.lowlevel import Members
 

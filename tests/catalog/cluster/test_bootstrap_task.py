@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import trio
 
-from catalog.cluster.bootstrap import BootstrapState
-from catalog.cluster.bootstrap_task import CALL_SECONDS, call_founders
-from catalog.cluster.data_directory import DataDirectory
+from catalog._cluster.bootstrap import BootstrapState
+from catalog._cluster.bootstrap_task import CALL_SECONDS, call_founders
+from catalog._cluster.data_directory import DataDirectory
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,11 @@ import pytest
 from attrs import evolve
 
 from catalog import Service, open_catalog
-from catalog.cluster.data_directory import open_data_directory
-from catalog.config.agent import AgentConfig
+from catalog._cluster.data_directory import open_data_directory
+from catalog._config.agent import AgentConfig
 from catalog.errors import StartError
 from quorum.lowlevel import Members, MemoryStorage
-from quorum.storage.journal_storage import JournalStorage
+from quorum.storage._journal_storage import JournalStorage
 
 
 @pytest.fixture

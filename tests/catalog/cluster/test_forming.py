@@ -16,8 +16,8 @@ from catalog.limits import SERVERS_MAX
 from catalog.operator import AgentStatus, Membership, Operator
 from catalog.testing import open_cluster
 from quorum.batteries import Table
-from quorum.storage.acceptance import accept
-from quorumkit.addresses import parse_address
+from quorum.storage._acceptance import accept
+from quorumkit._addresses import parse_address
 
 DRAWN = count()
 

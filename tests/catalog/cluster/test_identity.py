@@ -15,18 +15,18 @@ from attrs import evolve
 import catalog
 import rumor
 from catalog import AgentConfig, Unavailable
-from catalog.client.remote import RemoteAgent
-from catalog.cluster.sockets import open_network
-from catalog.config.autopilot import AutopilotConfig
+from catalog._client.remote import RemoteAgent
+from catalog._cluster.sockets import open_network
+from catalog._config.autopilot import AutopilotConfig
+from catalog._port.connections import Connections
+from catalog._port.handshake import Handshake, Hello
+from catalog._port.identity import ClusterIdentity
+from catalog._port.network import REGISTRY
 from catalog.operator import AgentStatus, Membership, Operator
-from catalog.port.connections import Connections
-from catalog.port.handshake import Handshake, Hello
-from catalog.port.identity import ClusterIdentity
-from catalog.port.network import REGISTRY
-from quorum.cli.app import main
+from quorum._cli.app import main
 from quorumkit import free_ports
-from quorumkit.addresses import parse_address
-from quorumkit.nursery import background_tasks
+from quorumkit._addresses import parse_address
+from quorumkit._nursery import background_tasks
 
 QUICK = AutopilotConfig(interval=0.1, stable_seconds=0.1)
 SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
@@ -85,7 +85,7 @@ async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, 
 
 async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, monkeypatch):
     """It has sent its last request before there was one."""
-    monkeypatch.setattr("catalog.client.remote.WATCH_SECONDS", inf)
+    monkeypatch.setattr("catalog._client.remote.WATCH_SECONDS", inf)
     first = await agents.start("s1", server=True, bootstrap_expect=2)
     async with catalog.connect(first.address) as client:
         await client.members()
@@ -286,7 +286,7 @@ async def test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor(
     await ours.put("owner", b"ours")
     await agents.crash("s3")
     with monkeypatch.context() as patch:
-        patch.setattr("catalog.cluster.autopilot._add_learner", lambda *_: None)
+        patch.setattr("catalog._cluster.autopilot._add_learner", lambda *_: None)
         new = await agents.start("s3", server=True, bind=theirs["s3"].address, join=[ours.address])
         await trio.sleep(3)
 
@@ -351,7 +351,7 @@ async def test_an_admitted_server_without_data_follows_a_recovery(agents, eventu
     first = await agents.start_server("s1", bootstrap_expect=1)
     await first.put("key", b"value")
     with monkeypatch.context() as patch:
-        patch.setattr("catalog.cluster.autopilot._add_learner", lambda *_: None)
+        patch.setattr("catalog._cluster.autopilot._add_learner", lambda *_: None)
         second = await agents.start_server("s2", join=[first.address])
 
         async def is_admitted() -> bool:

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import AgentConfig, open_catalog
-from catalog.config.addresses import parse_address
+from catalog._config.addresses import parse_address
 from tests.catalog.conftest import PATIENCE
 from tests.rumor.trio.test_seeds import Names
 
@@ -36,7 +36,7 @@ async def test_an_agent_joins_by_srv_records_or_by_a_function(agents, monkeypatc
     async def discover(*_name):
         return [first.address]
 
-    monkeypatch.setattr("rumor.seeds._look_up_service", discover)
+    monkeypatch.setattr("rumor._seeds._look_up_service", discover)
     await agents.start("b", join=["_gossip._tcp.example.org"])
     async with open_catalog(AgentConfig("c", bind="127.0.0.1:0"), discover=discover) as last:
         assert ["a", "b", "c"] == [member.name for member in await last.members()]

@@ -1,9 +1,9 @@
 """The work for an event of gossip does not grow with the members that have left."""
 
 from catalog import BaseRegistry
-from catalog.cluster.metadata import AgentMetadata
+from catalog._cluster.metadata import AgentMetadata
 from catalog.testing import open_cluster
-from rumor.trio import agent
+from rumor._trio import agent
 
 
 async def test_a_join_decodes_nothing_of_the_members_that_have_left(autojump_clock, monkeypatch):

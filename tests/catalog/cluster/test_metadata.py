@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.cluster.metadata import AgentMetadata, KnownAgent
+from catalog._cluster.metadata import AgentMetadata, KnownAgent
+from catalog._members import Member, MemberHealth, Role
+from catalog._node.reconcile import node_of
+from catalog._registry.services.values import Node
 from catalog.errors import ProtocolError
-from catalog.members import Member, MemberHealth, Role
-from catalog.node.reconcile import node_of
-from catalog.registry.services.values import Node
 
 
 @pytest.mark.parametrize(

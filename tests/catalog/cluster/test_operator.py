@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from catalog import Service
+from catalog._registry.keys.part import Keys
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
 from catalog.operator import Operator
-from catalog.registry.keys.part import Keys
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
 
 
 async def held(agent, *, ttl):

@@ -7,8 +7,8 @@ import trio
 
 import quorum
 from catalog import AgentConfig
-from catalog.cluster.sockets import open_network
-from quorum.net.tcp import MAGIC
+from catalog._cluster.sockets import open_network
+from quorum.net._tcp import MAGIC
 from tests.catalog.test_replicated import free_address
 
 

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from catalog.config.addresses import parse_address
-from catalog.config.agent import AgentConfig
+from catalog._config.addresses import parse_address
+from catalog._config.agent import AgentConfig
 from catalog.errors import ConfigError
 from quorum import Config
-from quorumkit.addresses import format_address
+from quorumkit._addresses import format_address
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.config.autopilot import AutopilotConfig
+from catalog._config.autopilot import AutopilotConfig
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ from uuid import UUID
 
 import pytest
 
-from catalog.config.agent import AgentConfig
-from catalog.config.node_id import with_node_id
+from catalog._config.agent import AgentConfig
+from catalog._config.node_id import with_node_id
 from catalog.errors import ConfigError, StartError
 
 ID = "0f0f0f0f-1111-2222-3333-444444444444"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.cluster.bootstrap import BootstrapState
-from catalog.config.saved_files import SavedFile
+from catalog._cluster.bootstrap import BootstrapState
+from catalog._config.saved_files import SavedFile
 from catalog.errors import StartError
 
 ME = b'{"format": 3, "me": {"name": "a", "nonce": "n"}, "cluster": "c", '

@@ -12,17 +12,17 @@ import trio
 import quorum
 import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
-from catalog.cluster.raft_tls import ServersOnly
-from catalog.cluster.unique_name import UniqueName
-from catalog.config.addresses import parse_address
-from catalog.config.autopilot import AutopilotConfig
+from catalog._cluster.raft_tls import ServersOnly
+from catalog._cluster.unique_name import UniqueName
+from catalog._config.addresses import parse_address
+from catalog._config.autopilot import AutopilotConfig
+from catalog._port.connections import Connections
+from catalog._port.errors import Unreachable
+from catalog._port.handshake import MAGIC, Handshake
 from catalog.errors import ConfigError, StartError
 from catalog.operator import Operator, Wan
-from catalog.port.connections import Connections
-from catalog.port.errors import Unreachable
-from catalog.port.handshake import MAGIC, Handshake
-from quorum.net.tcp import MAGIC as QUORUM_MAGIC
-from quorumkit.certificates import certificate_names, start_tls
+from quorum.net._tcp import MAGIC as QUORUM_MAGIC
+from quorumkit._certificates import certificate_names, start_tls
 
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
@@ -248,7 +248,7 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(
 ):
     """Each of the three hops has TLS of its own, so the user's certificate is only for dc1."""
     # Otherwise the user may skip the client agent, and dial the server that it has learned of.
-    monkeypatch.setattr("catalog.client.remote.RemoteAgent._anyone", lambda it: it._given)
+    monkeypatch.setattr("catalog._client.remote.RemoteAgent._anyone", lambda it: it._given)
     alone = {"server": True, "bootstrap_expect": 1, **WAN}
     gateway = await agents.start("s1", **alone, **issue("s1", ROLE))
     far = {"datacenter": "dc2", "retry_join_wan": [gateway.address_wan]}

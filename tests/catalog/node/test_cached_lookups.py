@@ -6,12 +6,12 @@ import pytest
 import trio
 
 from catalog import Service, Status, TtlCheck, Unavailable
-from catalog.node.lookups import Lookups
-from catalog.registry.services.part import Services
-from catalog.servers import copies
-from catalog.servers import servers as servers_module
-from catalog.servers.options import ReadOptions
-from catalog.servers.servers import Servers
+from catalog._node.lookups import Lookups
+from catalog._registry.services.part import Services
+from catalog._servers import copies
+from catalog._servers import servers as servers_module
+from catalog._servers.options import ReadOptions
+from catalog._servers.servers import Servers
 from catalog.testing import open_cluster
 
 CACHED = ReadOptions(max_age=60.0)

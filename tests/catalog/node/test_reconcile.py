@@ -7,11 +7,11 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.members import MemberHealth, Role
-from catalog.node.reconcile import MemberView, Operation, reconcile
-from catalog.registry.services.checks import Status
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import ALIVE, FAILED, Node, Service
+from catalog._members import MemberHealth, Role
+from catalog._node.reconcile import MemberView, Operation, reconcile
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import ALIVE, FAILED, Node, Service
 from tests.catalog.registry.services.steps import instances, node_names
 from tests.catalog.stores import Store
 

@@ -7,7 +7,7 @@ import trio
 
 import quorum
 from catalog import Status
-from catalog.registry.coordinates import Coordinates
+from catalog._registry.coordinates import Coordinates
 from catalog.testing import open_cluster
 from quorum.recover import recover
 

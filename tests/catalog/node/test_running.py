@@ -108,7 +108,7 @@ async def test_the_leader_does_the_work_of_a_feature():
 
 async def test_a_fault_in_the_work_of_the_leader_is_logged_and_ends_no_server(monkeypatch, caplog):
     """The work is repeated; it may return nothing."""
-    monkeypatch.setattr("catalog.node.server.FAULT_SECONDS", 0.01)
+    monkeypatch.setattr("catalog._node.server.FAULT_SECONDS", 0.01)
     faults, done = [KeyError("a mistake")], trio.Event()
 
     async def work(_leader: Agent) -> None:

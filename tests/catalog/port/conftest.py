@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 import trio
 
-from catalog.port.connections import Connections
-from catalog.port.handshake import Handshake
-from catalog.port.serving import Serving
+from catalog._port.connections import Connections
+from catalog._port.handshake import Handshake
+from catalog._port.serving import Serving
 from tests.catalog.port.desk import Desk, serve
 
 

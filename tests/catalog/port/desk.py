@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import trio
 
-from catalog.callers import Caller
+from catalog._callers import Caller
+from catalog._port.offers import Offers, offered
+from catalog._port.serving import Serving
+from catalog._registry.calls import Reply
+from catalog._registry.keys.values import KeyValue
+from catalog._registry.services.values import Service
 from catalog.errors import NoLeader, Refused
-from catalog.port.offers import Offers, offered
-from catalog.port.serving import Serving
-from catalog.registry.calls import Reply
-from catalog.registry.keys.values import KeyValue
-from catalog.registry.services.values import Service
 
 
 class Desk:

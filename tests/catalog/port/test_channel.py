@@ -10,8 +10,8 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
+from catalog._port.channel import CALL, HEADER, Frame, FrameStream, decode
 from catalog.errors import ProtocolError
-from catalog.port.channel import CALL, HEADER, Frame, FrameStream, decode
 
 FRAMES = st.builds(Frame, st.integers(0, 5), st.integers(0, 2**63 - 1), st.text(), st.binary())
 

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from catalog._port import codec
+from catalog._port.offers import call_of
+from catalog._registry.services.checks import HttpCheck, TtlCheck
+from catalog._registry.services.values import Service
+from catalog._unchecked import evolve_unchecked
 from catalog.errors import ProtocolError
-from catalog.port import codec
-from catalog.port.offers import call_of
-from catalog.registry.services.checks import HttpCheck, TtlCheck
-from catalog.registry.services.values import Service
 from catalog.testing import open_cluster
-from catalog.unchecked import evolve_unchecked
 from tests.catalog.port.desk import Desk
 
 WEB = Service("web", tags=["a"], meta={"k": "v"}, checks=[TtlCheck(5), HttpCheck("http://x/")])

@@ -10,6 +10,13 @@ import pytest
 import trio
 import trio.testing
 
+from catalog._port import serving
+from catalog._port.channel import CALL, CANCEL, FAILURE, RESULT, Frame, FrameStream
+from catalog._port.codec import decode_result, encode_call
+from catalog._port.connections import Connections
+from catalog._port.errors import ConnectionLost, Unreachable
+from catalog._port.handshake import MAGIC, Handshake, Hello
+from catalog._port.offers import call_of
 from catalog.errors import (
     CatalogError,
     NoLeader,
@@ -19,14 +26,7 @@ from catalog.errors import (
     ProtocolError,
     Refused,
 )
-from catalog.port import serving
-from catalog.port.channel import CALL, CANCEL, FAILURE, RESULT, Frame, FrameStream
-from catalog.port.codec import decode_result, encode_call
-from catalog.port.connections import Connections
-from catalog.port.errors import ConnectionLost, Unreachable
-from catalog.port.handshake import MAGIC, Handshake, Hello
-from catalog.port.offers import call_of
-from quorumkit.versions import Versions
+from quorumkit._versions import Versions
 from tests.catalog.port.desk import Desk, found, serve
 
 HELLO = Hello("", "").to_frame().to_bytes()
@@ -98,7 +98,7 @@ async def test_errors_keep_their_class_and_text(connections, address, caplog):
 
 async def test_a_caller_who_gives_up_stops_the_work(connections, desk, address, monkeypatch):
     """The other end receives a cancellation, and the connection stays open."""
-    monkeypatch.setattr("catalog.port.connections.LATE_SECONDS", 1000.0)
+    monkeypatch.setattr("catalog._port.connections.LATE_SECONDS", 1000.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(connections.call, address, Desk.get, "held")
         await desk.entered.wait()
@@ -123,7 +123,7 @@ async def test_a_caller_that_is_gone_stops_the_work(desk, stranger):
 
 async def test_an_agent_that_does_not_answer_is_given_up(connections, address, monkeypatch):
     """After its caller's timeout, the next call tries a new connection."""
-    monkeypatch.setattr("catalog.port.connections.LATE_SECONDS", 0.0)
+    monkeypatch.setattr("catalog._port.connections.LATE_SECONDS", 0.0)
     await connections.reach([address])
     with trio.move_on_after(0.05):
         await connections.call(address, Desk.get, "held")
@@ -155,8 +155,8 @@ async def test_a_broken_connection_fails_all_pending_calls(connections, nursery)
 
 async def test_an_old_connection_is_replaced(connections, address, monkeypatch):
     """It is closed before the other end would do that."""
-    monkeypatch.setattr("catalog.port.connections.IDLE_SECONDS_MAX", 0.05)
-    monkeypatch.setattr("catalog.port.connections.PING_SECONDS", 0.02)
+    monkeypatch.setattr("catalog._port.connections.IDLE_SECONDS_MAX", 0.05)
+    monkeypatch.setattr("catalog._port.connections.PING_SECONDS", 0.02)
     await connections.reach([address])
     with trio.fail_after(10):
         await connections.wait_end(address)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 import quorum
+from catalog._port.channel import FAILURE, Frame
+from catalog._port.errors import ConnectionLost, Unreachable, error_of, failure_of
 from catalog.errors import (
     CatalogError,
     Indeterminate,
@@ -15,9 +17,7 @@ from catalog.errors import (
     ProtocolError,
     SessionLost,
 )
-from catalog.port.channel import FAILURE, Frame
-from catalog.port.errors import ConnectionLost, Unreachable, error_of, failure_of
-from quorumkit.errors import reason_of
+from quorumkit._errors import reason_of
 
 
 @pytest.mark.parametrize(

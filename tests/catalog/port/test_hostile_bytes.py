@@ -6,10 +6,10 @@ from random import Random
 
 import trio
 
-from catalog.port import listener as shared_listener
-from catalog.port.handshake import MAGIC, Hello
-from quorum.net.tcp import MAGIC as QUORUM_MAGIC
-from rumor.wire.codec import MAGIC as RUMOR_MAGIC
+from catalog._port import listener as shared_listener
+from catalog._port.handshake import MAGIC, Hello
+from quorum.net._tcp import MAGIC as QUORUM_MAGIC
+from rumor.wire._codec import MAGIC as RUMOR_MAGIC
 
 ATTACKS = 150
 CLOSED_SECONDS = 20.0

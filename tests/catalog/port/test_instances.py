@@ -3,10 +3,10 @@
 import pytest
 
 from catalog import Node, Reply, Service
-from catalog.node.lookups import Lookups
-from catalog.port import instances
-from catalog.port.codec import decode_result, encode_result
-from catalog.registry.services.values import Instance, View
+from catalog._node.lookups import Lookups
+from catalog._port import instances
+from catalog._port.codec import decode_result, encode_result
+from catalog._registry.services.values import Instance, View
 
 OFFER = Lookups.lookup.__dict__["offer"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from catalog.port import listener as listener_module
-from catalog.port.listener import open_listener
+from catalog._port import listener as listener_module
+from catalog._port.listener import open_listener
 
 MAGICS = (b"AAA1", b"BBB1")
 

@@ -6,14 +6,14 @@ import pytest
 import trio
 import trio.testing
 
+from catalog._port.channel import PING, RESULT, Frame, FrameStream
+from catalog._port.connections import Connection, Connections
+from catalog._port.errors import ConnectionLost, Unreachable
+from catalog._port.handshake import Handshake, Hello
+from catalog._port.identity import ClusterIdentity
+from catalog._port.offers import call_of
+from catalog._port.serving import Serving
 from catalog.errors import CatalogError, Indeterminate, NoServers
-from catalog.port.channel import PING, RESULT, Frame, FrameStream
-from catalog.port.connections import Connection, Connections
-from catalog.port.errors import ConnectionLost, Unreachable
-from catalog.port.handshake import Handshake, Hello
-from catalog.port.identity import ClusterIdentity
-from catalog.port.offers import call_of
-from catalog.port.serving import Serving
 from tests.catalog.port.desk import Desk, found, serve
 
 LARGE = bytes(600_000)
@@ -81,7 +81,7 @@ async def test_another_agent_is_dialled_while_the_first_one_hangs(
     connections, address, monkeypatch
 ):
     """The request does not wait until the attempt at the hanging one has failed."""
-    monkeypatch.setattr("catalog.port.connections.DIAL_SECONDS_MAX", 1000.0)
+    monkeypatch.setattr("catalog._port.connections.DIAL_SECONDS_MAX", 1000.0)
     (hanging,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     addresses, call = [hanging.socket.getsockname(), address], call_of(Desk.get, ("k",), {})
     async with hanging:

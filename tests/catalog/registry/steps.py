@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from catalog.registry.services.checks import GOSSIP_CHECK, Status
-from catalog.registry.services.values import CheckState
-from catalog.registry.steps import ReadKey, RegisterCheck, Step
-from catalog.registry.transactions import Outcome, Transactions
+from catalog._registry.services.checks import GOSSIP_CHECK, Status
+from catalog._registry.services.values import CheckState
+from catalog._registry.steps import ReadKey, RegisterCheck, Step
+from catalog._registry.transactions import Outcome, Transactions
 from tests.catalog.stores import Store
 
 

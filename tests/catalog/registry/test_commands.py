@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from catalog import Node, Refused, Service, Status, TtlCheck
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import UNKNOWN_NODE, Services
-from catalog.registry.steps import PutKey, RegisterNode, RegisterService
-from catalog.registry.transactions import Transactions
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import UNKNOWN_NODE, Services
+from catalog._registry.steps import PutKey, RegisterNode, RegisterService
+from catalog._registry.transactions import Transactions
 from tests.catalog.stores import Store
 
 NODE = Node("n1", "10.0.0.1")

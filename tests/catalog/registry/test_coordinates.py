@@ -6,9 +6,9 @@ from math import inf
 
 import pytest
 
-from catalog.registry.coordinates import Coordinate, Coordinates
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node
+from catalog._registry.coordinates import Coordinate, Coordinates
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node
 from tests.catalog.registry.services.steps import Scripted, undone
 from tests.catalog.stores import Store
 

@@ -7,7 +7,7 @@ from typing import Any, get_args
 import attrs
 
 from catalog import Registry
-from catalog.registry.steps import Step
+from catalog._registry.steps import Step
 
 FROZEN = """
 Acquire.flags=0

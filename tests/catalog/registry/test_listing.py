@@ -8,9 +8,9 @@ from attrs import Factory, define, frozen
 
 import quorum
 from catalog import WRITE, Caller, KeptTable, Refused, Registry
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Mode
-from catalog.registry.listing import TableListing, TableSummary
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Mode
+from catalog._registry.listing import TableListing, TableSummary
 from quorum.batteries import Table
 from tests.catalog.stores import Store
 

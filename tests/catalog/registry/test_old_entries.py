@@ -9,14 +9,14 @@ import attrs
 import pytest
 
 import quorum
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node, Service
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.standard import Registry
-from quorum.objects.commands import command_of
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node, Service
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.standard import Registry
+from quorum._objects.commands import command_of
 from tests.catalog.stores import Store
 
 NODE = Node("a", "10.0.0.1")
@@ -40,7 +40,7 @@ def refuse(*_: Any) -> None:
 def refuse_everything(monkeypatch) -> None:
     """Make all validators of the registry's values refuse everything."""
     for name, module in list(sys.modules.items()):
-        for kind in vars(module).values() if name.startswith("catalog.registry") else ():
+        for kind in vars(module).values() if name.startswith("catalog._registry") else ():
             if isinstance(kind, type) and attrs.has(kind):
                 names = getattr(kind.__init__, "__globals__", {})
                 for validator in [one for one in names if one.startswith("__attr_validator_")]:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from catalog import Node, Service, Status, TtlCheck
-from catalog.registry.coordinates import Coordinate, Coordinates
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import Services
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
+from catalog._registry.coordinates import Coordinate, Coordinates
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
 from tests.catalog.stores import Store
 
 EAST = (("zone", "east"),)

@@ -9,7 +9,7 @@ from attrs import Factory, define, make_class
 
 import quorum
 from catalog import BaseRegistry, ConfigError, Refused
-from catalog.registry.calls import announce
+from catalog._registry.calls import announce
 from catalog.testing import open_cluster
 from quorum.batteries import Table
 

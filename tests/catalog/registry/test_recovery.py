@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import quorum
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node, Service
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node, Service
 from tests.catalog.stores import Store
 
 

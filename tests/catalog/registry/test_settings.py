@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.config.autopilot import AutopilotConfig
+from catalog._config.autopilot import AutopilotConfig
 from catalog.errors import Refusal, Refused
 from catalog.operator import Operator, Settings
 from catalog.testing import open_cluster

@@ -11,17 +11,16 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from catalog.errors import Refused
-from catalog.registry.calls import Reply
-from catalog.registry.coordinates import Coordinate, Coordinates
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import CheckState, Node, Service, View
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import Behaviour, SessionRecord
-from catalog.registry.standard import Registry
-from catalog.registry.steps import (
+from catalog._registry.calls import Reply
+from catalog._registry.coordinates import Coordinate, Coordinates
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState, Node, Service, View
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import Behaviour, SessionRecord
+from catalog._registry.standard import Registry
+from catalog._registry.steps import (
     Acquire,
     CreateSession,
     DeleteKey,
@@ -39,7 +38,8 @@ from catalog.registry.steps import (
     RegisterService,
     Release,
 )
-from catalog.registry.transactions import Transactions
+from catalog._registry.transactions import Transactions
+from catalog.errors import Refused
 from tests.catalog.registry.services.steps import instances, node_names
 from tests.catalog.stores import Store
 

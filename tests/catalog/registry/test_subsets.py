@@ -7,10 +7,10 @@ import trio
 from attrs import Factory, define
 
 from catalog import BaseRegistry, ProtocolError, Registry, Service
-from catalog.registry.coordinates import Coordinates
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import Services
-from catalog.registry.sessions.part import Sessions
+from catalog._registry.coordinates import Coordinates
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
 from catalog.testing import open_cluster
 
 
@@ -106,7 +106,7 @@ async def test_a_bug_in_the_agents_own_work_is_not_taken_for_a_missing_part(
     def broken(*_, **__):
         raise TypeError("a bug")
 
-    monkeypatch.setattr("catalog.node.local.anti_entropy.difference", broken)
+    monkeypatch.setattr("catalog._node.local.anti_entropy.difference", broken)
     with pytest.raises(TypeError, match="a bug"):
         async with open_cluster(OnlyServices, servers=1, clients=0):
             await trio.sleep(30)

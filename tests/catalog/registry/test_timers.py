@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import quorum
-from catalog.registry.base import BaseRegistry
-from catalog.registry.kept import KeptTable
+from catalog._registry.base import BaseRegistry
+from catalog._registry.kept import KeptTable
 from tests.catalog.stores import Store
 
 

@@ -6,14 +6,12 @@ from copy import deepcopy
 
 import pytest
 
-from catalog.errors import Refusal
-from catalog.limits import VALUE_BYTES_MAX
-from catalog.registry.keys.part import LOCK_DELAYED, NOT_HOLDER, UNKNOWN_KEY, Keys
-from catalog.registry.services.checks import Status
-from catalog.registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE, UNKNOWN_SERVICE
-from catalog.registry.services.values import CheckState, Node, Service
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.steps import (
+from catalog._registry.keys.part import LOCK_DELAYED, NOT_HOLDER, UNKNOWN_KEY, Keys
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE, UNKNOWN_SERVICE
+from catalog._registry.services.values import CheckState, Node, Service
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import (
     Acquire,
     CreateSession,
     DeleteKey,
@@ -33,7 +31,9 @@ from catalog.registry.steps import (
     RegisterService,
     Step,
 )
-from catalog.registry.transactions import Outcome, Transactions
+from catalog._registry.transactions import Outcome, Transactions
+from catalog.errors import Refusal
+from catalog.limits import VALUE_BYTES_MAX
 from tests.catalog.registry.steps import health, write
 from tests.catalog.stores import Store
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from catalog import Node, Service, Status, TtlCheck
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
+from catalog._registry.steps import DeleteKey, RegisterNode, RegisterService
+from catalog._registry.transactions import Transactions
 from catalog.limits import STEPS_MAX
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import Services
-from catalog.registry.steps import DeleteKey, RegisterNode, RegisterService
-from catalog.registry.transactions import Transactions
 
 
 @pytest.mark.parametrize(

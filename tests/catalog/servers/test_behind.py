@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from catalog import Consistency, Indeterminate, ReadOptions, Service, Unavailable
-from catalog.registry.keys.part import Keys
+from catalog._registry.keys.part import Keys
 from catalog.testing import open_cluster
-from quorum.calls.watches import Watches
-from quorumkit.nursery import background_tasks
+from quorum._calls.watches import Watches
+from quorumkit._nursery import background_tasks
 
 pytestmark = pytest.mark.long
 

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from catalog import NoLeader, ReadOptions
-from catalog.servers import copies
-from catalog.servers.servers import REPEAT_SECONDS
+from catalog._servers import copies
+from catalog._servers.servers import REPEAT_SECONDS
 from catalog.testing import open_cluster
 from tests.catalog.jobs import RUNS, Job, Jobs
 

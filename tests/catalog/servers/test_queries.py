@@ -4,9 +4,9 @@ import pytest
 import trio
 
 from catalog import NoPath, PermissionDenied, ProtocolError, ReadOptions
-from catalog.registry.keys.part import Keys
+from catalog._registry.keys.part import Keys
+from catalog._unchecked import evolve_unchecked
 from catalog.testing import open_cluster
-from catalog.unchecked import evolve_unchecked
 from tests.catalog.jobs import RUNS, Job, Jobs
 
 

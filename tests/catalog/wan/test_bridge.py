@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.members import MemberHealth, Role
-from catalog.wan.pool import Steps, bridge
-from catalog.wan.view import WanMember
+from catalog._cluster.metadata import AgentMetadata, KnownAgent
+from catalog._members import MemberHealth, Role
+from catalog._wan.pool import Steps, bridge
+from catalog._wan.view import WanMember
 
 ALIVE, SUSPECT = MemberHealth.ALIVE, MemberHealth.SUSPECT
 FAILED, LEFT = MemberHealth.FAILED, MemberHealth.LEFT

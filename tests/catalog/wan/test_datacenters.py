@@ -12,16 +12,16 @@ import trio
 
 import rumor
 from catalog import Agent, AgentConfig, NoPath, Service, StartError, Unavailable, View, connect
+from catalog._members import MemberHealth
+from catalog._node.reconcile import SERVERS
+from catalog._port.connections import Connections
+from catalog._port.handshake import Handshake
+from catalog._registry.keys.part import Keys
+from catalog._wan.pool import WAN_MEMBERS
 from catalog.errors import NoServers
-from catalog.members import MemberHealth
-from catalog.node.reconcile import SERVERS
 from catalog.operator import KeyAction, Membership, Wan
-from catalog.port.connections import Connections
-from catalog.port.handshake import Handshake
-from catalog.registry.keys.part import Keys
-from catalog.wan.pool import WAN_MEMBERS
-from quorumkit.secret import new_secret
-from rumor.snapshot import MAGIC, Snapshot, pack, read
+from quorumkit._secret import new_secret
+from rumor._snapshot import MAGIC, Snapshot, pack, read
 
 LOCAL = rumor.Config.local()
 ALIVE, FAILED, LEFT = MemberHealth.ALIVE, MemberHealth.FAILED, MemberHealth.LEFT

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from catalog.cluster.wan_names import certified, split, wan_name
+from catalog._cluster.wan_names import certified, split, wan_name
 from catalog.errors import ProtocolError
 
 

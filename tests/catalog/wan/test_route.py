@@ -12,15 +12,15 @@ from attrs import define, field
 from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
 from catalog import AgentConfig
-from catalog.callers import UNRESTRICTED
-from catalog.cluster.metadata import AgentMetadata, KnownAgent
+from catalog._callers import UNRESTRICTED
+from catalog._cluster.metadata import AgentMetadata, KnownAgent
+from catalog._members import MemberHealth, Role
+from catalog._port.connections import NO_SERVER, Connections
+from catalog._port.errors import ConnectionLost, Unreachable
+from catalog._port.offers import call_of
+from catalog._wan.view import WanMember, WanView
 from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers, Overloaded
-from catalog.members import MemberHealth, Role
 from catalog.operator import AgentStatus, Membership, Operator, Wan
-from catalog.port.connections import NO_SERVER, Connections
-from catalog.port.errors import ConnectionLost, Unreachable
-from catalog.port.offers import call_of
-from catalog.wan.view import WanMember, WanView
 
 ALIVE, FAILED = MemberHealth.ALIVE, MemberHealth.FAILED
 CONFIG = AgentConfig("here", datacenter="a", hold=7.0)
@@ -213,7 +213,7 @@ async def test_a_client_that_dials_again_gets_another_server(autojump_clock):
 
 async def test_tunnels_are_limited_and_end_with_their_clients(autojump_clock, nursery, monkeypatch):
     """Bytes pass in both directions."""
-    monkeypatch.setattr("catalog.wan.route.TUNNELS_MAX", 1)
+    monkeypatch.setattr("catalog._wan.route.TUNNELS_MAX", 1)
     (client, near), (far, server) = memory_stream_pair(), memory_stream_pair()
     way = wan_route(Script({"near.b": ALIVE}, {"near.b": far}))
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from catalog.members import MemberHealth
-from catalog.wan.view import WanMember, WanView
-from rumor.core.coordinates import ORIGIN
+from catalog._members import MemberHealth
+from catalog._wan.view import WanMember, WanView
+from rumor._core.coordinates import ORIGIN
 
 ALIVE, SUSPECT = MemberHealth.ALIVE, MemberHealth.SUSPECT
 FAILED, LEFT = MemberHealth.FAILED, MemberHealth.LEFT

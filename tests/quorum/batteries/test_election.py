@@ -12,7 +12,8 @@ import pytest
 import trio
 
 from quorum import aio, blocking
-from quorum.batteries import LeaseLost, Lock, Queue, election, hold, lead, leading, wait_item
+from quorum.batteries import LeaseLost, Lock, Queue, hold, lead, leading, wait_item
+from quorum.batteries import _election as election
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 from quorum.testing import open_cluster
 

@@ -18,13 +18,14 @@ from attrs import define, field
 from prometheus_client import CollectorRegistry
 
 from quorum import Moment, aio, blocking
-from quorum.batteries import Run, Schedules, every, job_worker
-from quorum.batteries.clock_vote import ClockVote
-from quorum.batteries.job_records import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
-from quorum.batteries.job_scheduler import Scheduler
-from quorum.batteries.schedules import ATTEMPTS_MAX, Claim
-from quorum.cli.app import main
-from quorum.config import Config
+from quorum._cli.app import main
+from quorum._config import Config
+from quorum.batteries import Run, Schedules, every
+from quorum.batteries import _job_worker as job_worker
+from quorum.batteries._clock_vote import ClockVote
+from quorum.batteries._job_records import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
+from quorum.batteries._job_scheduler import Scheduler
+from quorum.batteries._schedules import ATTEMPTS_MAX, Claim
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, TcpLinks
 from quorum.lowlevel import open_replica as open_in_trio
 from quorum.metrics import exported_jobs

@@ -7,10 +7,10 @@ import trio
 from attrs import frozen
 
 from quorum import Moment
+from quorum._machine.state_machine import snapshot_bytes
 from quorum.batteries import Change, Changes, ChangesLost, Lease, Leases
-from quorum.batteries.leases import HISTORY_MAX
+from quorum.batteries._leases import HISTORY_MAX
 from quorum.lowlevel import Replicated
-from quorum.machine.state_machine import snapshot_bytes
 from quorum.testing import open_cluster, simulate
 
 

@@ -18,13 +18,13 @@ from attrs import define, field, frozen
 from pydantic import AnyUrl, BaseModel, Field, SecretBytes, SecretStr
 
 from quorum import Config, command, register_type
+from quorum._core.messages import Entries
+from quorum._objects.conversion import Form
+from quorum._objects.replicated_object import Replicated
 from quorum.batteries import Leases, Queue
-from quorum.batteries.leases import HISTORY_BYTES_MAX
-from quorum.batteries.sizes import size_of
-from quorum.core.messages import Entries
+from quorum.batteries._leases import HISTORY_BYTES_MAX
+from quorum.batteries._sizes import size_of
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
-from quorum.objects.conversion import Form
-from quorum.objects.replicated_object import Replicated
 
 MEGABYTE = b"x" * (1 << 20)
 

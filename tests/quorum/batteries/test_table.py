@@ -19,15 +19,15 @@ from hypothesis import strategies as st
 
 import quorum
 from quorum import command
+from quorum._machine.session_requests import command_request, open_request
+from quorum._objects import listeners
+from quorum._objects.as_json import select
+from quorum._objects.listeners import Listener
+from quorum._objects.replicated_object import INLINE_VALUES_MAX, with_sessions
+from quorum._objects.running import Running, context_of
+from quorum._objects.topics import EVERYTHING, noting_reads
 from quorum.batteries import Table
 from quorum.lowlevel import Replicated
-from quorum.machine.session_requests import command_request, open_request
-from quorum.objects import listeners
-from quorum.objects.as_json import select
-from quorum.objects.listeners import Listener
-from quorum.objects.replicated_object import INLINE_VALUES_MAX, with_sessions
-from quorum.objects.running import Running, context_of
-from quorum.objects.topics import EVERYTHING, noting_reads
 from quorum.testing import open_cluster
 from tests.quorum.calls.test_releases import NAMES, Cluster
 from tests.quorum.calls.test_slow_calls import parts

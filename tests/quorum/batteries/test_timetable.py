@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from quorum.batteries.timetable import timetable_of
+from quorum.batteries._timetable import timetable_of
 
 
 def due_times(schedule, start, count):

@@ -5,8 +5,8 @@ from math import inf
 import pytest
 import trio
 
+from quorum._calls.queries import AGE_SECONDS
 from quorum.batteries import Counter
-from quorum.calls.queries import AGE_SECONDS
 from quorum.testing import open_cluster
 
 

@@ -17,17 +17,17 @@ from attrs import define, evolve, field
 
 import quorum
 from quorum import NOW, Moment, aio, blocking, command
-from quorum.calls import batches
+from quorum._calls import batches
+from quorum._machine import sessions
+from quorum._machine.session_requests import command_request, open_request
+from quorum._machine.state_machine import Failed, WithoutResult, snapshot_bytes
+from quorum._objects.batch_format import GAP, PREFIX, join_calls
+from quorum._objects.replicated_object import with_sessions
+from quorum._remote import protocol, service
+from quorum._remote.answers import Answers
 from quorum.lowlevel import Entries, encode
-from quorum.machine import sessions
-from quorum.machine.session_requests import command_request, open_request
-from quorum.machine.state_machine import Failed, WithoutResult, snapshot_bytes
-from quorum.objects.batch_format import GAP, PREFIX, join_calls
-from quorum.objects.replicated_object import with_sessions
-from quorum.remote import protocol, service
-from quorum.remote.answers import Answers
 from quorum.testing import simulate
-from quorum.testing.cluster import open_cluster
+from quorum.testing._cluster import open_cluster
 from tests.quorum.calls.test_slow_calls import MAY_END, RUNS, Sales, parts, sales
 from tests.quorum.remote.test_client import current_connection
 
@@ -214,7 +214,7 @@ async def test_requests_are_limited_in_bytes(kind):
 @both
 async def test_results_have_their_own_limits(kind, monkeypatch):
     """Together they fit neither into a reply nor into the limit of one result."""
-    monkeypatch.setattr("quorum.replica.replica.RESULT_BYTES_MAX", 400_000)
+    monkeypatch.setattr("quorum._replica.replica.RESULT_BYTES_MAX", 400_000)
     monkeypatch.setattr(protocol, "BODY_BYTES_MAX", 500_000)
     sizes = (300_000, 300_000, *[100_000] * 6, 1, 600_000)
     async with opened(kind) as (notes, _):
@@ -380,7 +380,7 @@ async def test_an_answer_does_not_wait_for_a_later_query_of_its_batch(tmp_path, 
     timer.start()
     async with sales(tmp_path) as (_, client):
         batches = Mock(wraps=Answers)
-        monkeypatch.setattr("quorum.remote.service.Answers", batches)
+        monkeypatch.setattr("quorum._remote.service.Answers", batches)
         outcomes = await together((ask, client), (ask, client))
     timer.cancel()
     timer.join()
@@ -480,7 +480,7 @@ def test_a_query_that_exits_reaches_only_its_own_thread(kind, method):
 
 async def test_a_signal_handler_can_exit_during_a_clients_query(monkeypatch):
     """It runs in the main thread, within whatever runs there."""
-    monkeypatch.setattr("quorum.calls.queries.INLINE_SECONDS_MAX", 60)
+    monkeypatch.setattr("quorum._calls.queries.INLINE_SECONDS_MAX", 60)
     before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
     try:
         with pytest.RaisesGroup(SystemExit, allow_unwrapped=True, flatten_subgroups=True):

@@ -4,10 +4,10 @@ import pytest
 import trio
 
 from quorum import Config, Unavailable
+from quorum._replica import replica as replica_module
 from quorum.batteries import Counter
 from quorum.errors import NotLeader
 from quorum.lowlevel import open_session
-from quorum.replica import replica as replica_module
 from quorum.testing import open_cluster
 
 ROUNDS = 4

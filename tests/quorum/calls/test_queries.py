@@ -14,12 +14,12 @@ from attrs import define, evolve, field
 
 import quorum
 from quorum import aio, blocking, command
-from quorum.calls.queries import Query
-from quorum.cli.app import main
-from quorum.machine import result_codec
-from quorum.machine.state_machine import error_of
-from quorum.objects import commands, large_results
-from quorum.objects.failures import details_for_client, failure_of
+from quorum._calls.queries import Query
+from quorum._cli.app import main
+from quorum._machine import result_codec
+from quorum._machine.state_machine import error_of
+from quorum._objects import commands, large_results
+from quorum._objects.failures import details_for_client, failure_of
 from tests.quorum.calls.test_slow_calls import CONFIG, parts
 from tests.quorum.calls.test_watches import Watchers
 from tests.quorum.disk_cluster import until
@@ -247,7 +247,7 @@ def test_with_in_thread_the_loop_converts_no_large_result_of_a_command(monkeypat
 def test_a_slow_query_of_a_client_never_runs_in_the_loop(monkeypatch):
     """The server keeps answering, so the client has no reason to ask another one."""
     in_loop = []
-    monkeypatch.setattr("quorum.calls.queries.INLINE_SECONDS_MAX", -1)
+    monkeypatch.setattr("quorum._calls.queries.INLINE_SECONDS_MAX", -1)
 
     def note_place(_country):
         in_loop.append(trio.lowlevel.in_trio_run())

@@ -15,9 +15,13 @@ import trio
 from attrs import define, field
 
 from quorum import NOW, Config, Indeterminate, Moment, command, connect, migration
+from quorum._calls.releases import POLL_SECONDS
+from quorum._calls.retry import retry
+from quorum._machine import session_snapshot
+from quorum._objects.commands import command_of
+from quorum._objects.object_snapshot import _split_number, plain_fields
+from quorum._trio.server import simulate_crash
 from quorum.batteries import Value
-from quorum.calls.releases import POLL_SECONDS
-from quorum.calls.retry import retry
 from quorum.errors import ChangeRefused, MachineTooOld, NotLeader, SnapshotFailed
 from quorum.lowlevel import (
     CommandMachine,
@@ -31,11 +35,7 @@ from quorum.lowlevel import (
     open_replica,
     open_server,
 )
-from quorum.machine import session_snapshot
-from quorum.objects.commands import command_of
-from quorum.objects.object_snapshot import _split_number, plain_fields
-from quorum.trio.server import simulate_crash
-from quorumkit.nursery import background_tasks
+from quorumkit._nursery import background_tasks
 
 NAMES = ("ann", "bob", "cem")
 

@@ -1,4 +1,4 @@
-"""Tests of quorum.calls.retry: attempts follow each other until one succeeds, or time is over."""
+"""Tests of quorum._calls.retry: attempts follow each other until one succeeds, or time is over."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from quorum import CommandFailed, Indeterminate, Stopped, Unavailable
-from quorum.calls.retry import FinalError, retry
+from quorum._calls.retry import FinalError, retry
 from quorum.errors import NotLeader, Overloaded, SessionExpired, Superseded
 
 

@@ -1,4 +1,4 @@
-"""Tests of quorum.calls.session: exactly once, over lost answers, new leaders and restarts."""
+"""Tests of quorum._calls.session: exactly once, over lost answers, new leaders and restarts."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ import pytest
 import trio
 
 from quorum import CommandFailed, Config, ConfigError, Indeterminate, Server, Stopped, Unavailable
-from quorum.calls.session import LazySession
-from quorum.config import tuned
+from quorum._calls.session import LazySession
+from quorum._config import tuned
+from quorum._machine.session_requests import Request, command_request, new_session_id, parse
 from quorum.errors import ChangeRefused, NotLeader, Overloaded, SessionExpired, Superseded
 from quorum.lowlevel import (
     CommandMachine,
@@ -23,7 +24,6 @@ from quorum.lowlevel import (
     open_server,
     open_session,
 )
-from quorum.machine.session_requests import Request, command_request, new_session_id, parse
 
 NAMES = ("ann", "bob", "cem")
 

@@ -11,9 +11,9 @@ from attrs import define, field
 
 import quorum
 from quorum import Unavailable, blocking, command, migration
-from quorum.remote import service
-from quorum.remote.core import client as client_core
-from quorum.remote.core import connection
+from quorum._remote import service
+from quorum._remote.core import client as client_core
+from quorum._remote.core import connection
 from quorumkit import free_ports
 from tests.quorum.disk_cluster import until
 

@@ -8,9 +8,9 @@ from attrs import define, field
 
 import quorum
 from quorum import command
+from quorum._calls import watches
+from quorum._calls.queries import Query
 from quorum.batteries import Dict, Leases, Locks, Set
-from quorum.calls import watches
-from quorum.calls.queries import Query
 from quorum.testing import open_cluster
 from tests.quorum.calls.test_slow_calls import parts
 from tests.quorum.disk_cluster import until
@@ -186,8 +186,8 @@ async def test_all_watches_get_a_bounded_share_of_the_time(autojump_clock):
 
 async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
     """The client does not ask again and again, and still learns that its server is cut off."""
-    monkeypatch.setattr("quorum.remote.protocol.POLL_SECONDS", 0.01)
-    monkeypatch.setattr("quorum.remote.service.BEHIND_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr("quorum._remote.protocol.POLL_SECONDS", 0.01)
+    monkeypatch.setattr("quorum._remote.service.BEHIND_CHECK_SECONDS", 0.01)
     address, options = parts()
 
     async def fail():

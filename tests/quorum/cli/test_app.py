@@ -2,7 +2,7 @@
 
 from importlib.metadata import version
 
-from quorum.cli.app import main
+from quorum._cli.app import main
 
 
 def test_the_version_is_shown(capsys):

@@ -12,14 +12,14 @@ from attrs import define, field
 
 import quorum
 from quorum import backup
+from quorum._cli.app import main
 from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
-from quorum.cli.app import main
 from quorum.lowlevel import Members, MemoryStorage
 from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
 from quorumkit import free_ports
-from quorumkit.cluster_ids import succeeds
+from quorumkit._cluster_ids import succeeds
 
 QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.1)
 ALONE = Members(voters=("n1",))
@@ -209,7 +209,7 @@ async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins
     tmp_path, monkeypatch, name
 ):
     """It misses the new cluster, and has the longer lease. The next token is higher."""
-    monkeypatch.setattr("quorum.batteries.lock.RECOVERY_WAIT", 2.0)
+    monkeypatch.setattr("quorum.batteries._lock.RECOVERY_WAIT", 2.0)
     (port,), file, kind, events = free_ports(1), tmp_path / "backup", Locks if name else Lock, []
 
     async def hold_for_ever(client, task_status):
@@ -234,7 +234,7 @@ async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins
 @pytest.mark.long
 async def test_a_client_with_a_long_lease_notices_a_restore_in_time(tmp_path, monkeypatch):
     """The next holder does not wait for that whole lease."""
-    monkeypatch.setattr("quorum.batteries.lock.RECOVERY_WAIT", 3.0)
+    monkeypatch.setattr("quorum.batteries._lock.RECOVERY_WAIT", 3.0)
     (port,), file, ended = free_ports(1), tmp_path / "backup", trio.Event()
 
     async def hold_for_ever(client, task_status):

@@ -14,10 +14,10 @@ import pytest
 import trio
 
 from quorum import command
+from quorum._bench import cluster, show
+from quorum._bench.calls import CallTemplate, made_up_calls
+from quorum._cli.app import main
 from quorum.batteries import Value
-from quorum.bench import cluster, show
-from quorum.bench.calls import CallTemplate, made_up_calls
-from quorum.cli.app import main
 
 SHOP = "tests.quorum.cli.test_bench:Shop"
 ROOT = Path(__file__).resolve().parents[3]

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from quorum.cli.app import main
-from quorum.core.effects import Trim
-from quorum.core.messages import Members, SnapshotMark
-from quorum.storage.disk import RealDisk
-from quorum.storage.journal_files import JournalFiles, Layout
-from quorum.storage.record_format import read_record
-from quorum.storage.replay import Outline
-from quorum.testing.storages import entries, write
+from quorum._cli.app import main
+from quorum._core.effects import Trim
+from quorum._core.messages import Members, SnapshotMark
+from quorum.storage._disk import RealDisk
+from quorum.storage._journal_files import JournalFiles, Layout
+from quorum.storage._record_format import read_record
+from quorum.storage._replay import Outline
+from quorum.testing._storages import entries, write
 
 MARK = SnapshotMark(2, 1, 10, Members(("n1", "n2")))
 
@@ -143,7 +143,7 @@ def test_a_server_that_tidies_up_meanwhile_is_no_damage(
                 files.close()
             return super().read(path)
 
-    monkeypatch.setattr("quorum.cli.inspect.RealDisk", Busy)
+    monkeypatch.setattr("quorum._cli.inspect.RealDisk", Busy)
     assert main(["inspect", str(directory)]) == 0
 
 

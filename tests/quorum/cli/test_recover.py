@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from quorum.cli.app import main
-from quorum.core.effects import Trim
-from quorum.core.messages import Entries, Kind, Members, SnapshotMark
-from quorum.storage.disk import RealDisk
-from quorum.storage.journal_files import JournalFiles, Layout
-from quorum.storage.replay import Outline
-from quorum.storage.snapshot_file import snapshot_name
-from quorum.testing.storages import entries, write
-from quorum.trio.recovery import TERM_LEAP
+from quorum._cli.app import main
+from quorum._core.effects import Trim
+from quorum._core.messages import Entries, Kind, Members, SnapshotMark
+from quorum._trio.recovery import TERM_LEAP
+from quorum.storage._disk import RealDisk
+from quorum.storage._journal_files import JournalFiles, Layout
+from quorum.storage._replay import Outline
+from quorum.storage._snapshot_file import snapshot_name
+from quorum.testing._storages import entries, write
 
 OLD = Members(("n1", "n2", "n3"), addresses=(("n1", "h1:1"), ("n2", "h2:2")))
 

@@ -6,7 +6,7 @@ import shutil
 
 import trio
 
-from quorum.cli.app import main
+from quorum._cli.app import main
 from quorum.lowlevel import JournalStorage, Members
 
 

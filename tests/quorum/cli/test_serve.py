@@ -12,8 +12,8 @@ import httpx
 import pytest
 
 from quorum import blocking
+from quorum._cli.app import COMMANDS, main
 from quorum.batteries import Counter
-from quorum.cli.app import COMMANDS, main
 from quorumkit import free_ports
 from tests.quorum.net.test_tls import Issuer
 

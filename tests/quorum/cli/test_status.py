@@ -9,11 +9,11 @@ import pytest
 from attrs import evolve
 
 from quorum import blocking
+from quorum._cli import serve, status
+from quorum._cli.app import main
+from quorum._core.messages import Members
+from quorum._remote.core.connection import Greeting
 from quorum.batteries import Counter
-from quorum.cli import serve, status
-from quorum.cli.app import main
-from quorum.core.messages import Members
-from quorum.remote.core.connection import Greeting
 from quorum.settings import load_settings
 from quorumkit import free_ports
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 import pytest
 from attrs import define, field
 
-from quorum.config import Config
-from quorum.core.effects import (
+from quorum._config import Config
+from quorum._core.effects import (
     Admit,
     Announce,
     Answer,
@@ -25,7 +25,7 @@ from quorum.core.effects import (
     Snapshot,
     Trim,
 )
-from quorum.core.events import (
+from quorum._core.events import (
     Compacted,
     EntriesApplied,
     Event,
@@ -37,7 +37,7 @@ from quorum.core.events import (
     SnapshotSent,
     TransferRequested,
 )
-from quorum.core.messages import (
+from quorum._core.messages import (
     ANONYMOUS,
     Entries,
     Members,
@@ -46,7 +46,7 @@ from quorum.core.messages import (
     ServerId,
     SnapshotMark,
 )
-from quorum.core.raft import Raft
+from quorum._core.raft import Raft
 
 
 @define

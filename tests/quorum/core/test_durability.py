@@ -1,10 +1,10 @@
-"""Tests of quorum.core.durability: messages wait until their state is durable."""
+"""Tests of quorum._core.durability: messages wait until their state is durable."""
 
 from __future__ import annotations
 
-from quorum.core.durability import DurabilityGate
-from quorum.core.effects import Send
-from quorum.core.messages import VoteReply
+from quorum._core.durability import DurabilityGate
+from quorum._core.effects import Send
+from quorum._core.messages import VoteReply
 
 
 def letter(to: str) -> Send:

@@ -8,10 +8,10 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Announce, Persist, Role, Send
-from quorum.core.events import MembersProposed, PeerStopped, Persisted, Received, Recovered
-from quorum.core.messages import (
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import Announce, Persist, Role, Send
+from quorum._core.events import MembersProposed, PeerStopped, Persisted, Received, Recovered
+from quorum._core.messages import (
     AppendEntries,
     Entries,
     Members,
@@ -20,7 +20,7 @@ from quorum.core.messages import (
     TimeoutNow,
     VoteReply,
 )
-from quorum.core.raft import Raft
+from quorum._core.raft import Raft
 from tests.simulation.raft.world import run
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from random import Random
 
-from quorum.config import Config
-from quorum.core.effects import Admit, Refusal, Refuse, Send
-from quorum.core.events import MembersProposed, Proposed, Received, Recovered, TransferRequested
-from quorum.core.forwarding import SEEN_FORWARDS_MAX
-from quorum.core.messages import (
+from quorum._config import Config
+from quorum._core.effects import Admit, Refusal, Refuse, Send
+from quorum._core.events import MembersProposed, Proposed, Received, Recovered, TransferRequested
+from quorum._core.forwarding import SEEN_FORWARDS_MAX
+from quorum._core.messages import (
     AppendEntries,
     Entries,
     Forward,
@@ -16,7 +16,7 @@ from quorum.core.messages import (
     Members,
     SnapshotMark,
 )
-from quorum.core.raft import Raft
+from quorum._core.raft import Raft
 
 FORWARDING = Config(forward=True)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from quorum.config import Config, tuned
-from quorum.core.effects import Answer, Send
-from quorum.core.events import (
+from quorum._config import Config, tuned
+from quorum._core.effects import Answer, Send
+from quorum._core.events import (
     MembersProposed,
     ReadRequested,
     Received,
@@ -15,7 +15,7 @@ from quorum.core.events import (
     SnapshotArrived,
     TransferRequested,
 )
-from quorum.core.messages import Entries, Members, ReadIndex, ReadIndexReply
+from quorum._core.messages import Entries, Members, ReadIndex, ReadIndexReply
 
 LENGTH = 2.0
 """Longer than an election or the replacement of a disk, so that these fit within one lease."""

@@ -6,8 +6,8 @@ import hypothesis.strategies as st
 import pytest
 from hypothesis import given
 
-from quorum.core.log import Log
-from quorum.core.messages import Entries, Kind, Members, SnapshotMark
+from quorum._core.log import Log
+from quorum._core.messages import Entries, Kind, Members, SnapshotMark
 
 
 def log_of(*terms: int, first: int = 1, base_term: int = 0) -> Log:

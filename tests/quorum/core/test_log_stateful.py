@@ -7,8 +7,8 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from quorum.core.log import Log
-from quorum.core.messages import Entries, Entry, Kind, Members, SnapshotMark
+from quorum._core.log import Log
+from quorum._core.messages import Entries, Entry, Kind, Members, SnapshotMark
 
 pytestmark = pytest.mark.long
 

@@ -7,8 +7,8 @@ from itertools import combinations
 import hypothesis.strategies as st
 from hypothesis import given
 
-from quorum.core.majority import lost, reached, won
-from quorum.core.messages import Members
+from quorum._core.majority import lost, reached, won
+from quorum._core.messages import Members
 
 names = st.sampled_from("abcdefg")
 voters = st.sets(names, min_size=1).map(tuple)

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from quorum.config import Config, Tuning
-from quorum.core.effects import Admit, Announce, Answer, Refusal, Refuse, Role
-from quorum.core.events import MembersProposed, Proposed, Recovered, TransferRequested
-from quorum.core.messages import Members, SnapshotMark, TimeoutNow
+from quorum._config import Config, Tuning
+from quorum._core.effects import Admit, Announce, Answer, Refusal, Refuse, Role
+from quorum._core.events import MembersProposed, Proposed, Recovered, TransferRequested
+from quorum._core.messages import Members, SnapshotMark, TimeoutNow
 
 
 def change(group, leader, voters, *, learners=(), expected=None, tag=1):

@@ -10,9 +10,19 @@ import random
 
 import pytest
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Admit, Announce, Answer, Apply, Persist, Refusal, Refuse, Role, Send
-from quorum.core.events import (
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import (
+    Admit,
+    Announce,
+    Answer,
+    Apply,
+    Persist,
+    Refusal,
+    Refuse,
+    Role,
+    Send,
+)
+from quorum._core.events import (
     EntriesApplied,
     Persisted,
     Proposed,
@@ -20,7 +30,7 @@ from quorum.core.events import (
     Received,
     Recovered,
 )
-from quorum.core.messages import (
+from quorum._core.messages import (
     AppendEntries,
     AppendReply,
     Entries,
@@ -30,7 +40,7 @@ from quorum.core.messages import (
     SnapshotMark,
     VoteReply,
 )
-from quorum.core.raft import Raft
+from quorum._core.raft import Raft
 
 ABC = Members(voters=("a", "b", "c"))
 PLAIN = Config(commit_delay=0.0, tuning=Tuning(pre_vote=False, check_quorum=False))

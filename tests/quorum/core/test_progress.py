@@ -5,7 +5,7 @@ from __future__ import annotations
 import hypothesis.strategies as st
 from hypothesis import given
 
-from quorum.core.progress import Mode, Progress
+from quorum._core.progress import Mode, Progress
 
 
 @given(st.lists(st.integers(0, 20), max_size=30))

@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from math import inf
 
-from quorum.config import Config, Tuning
-from quorum.core.effects import Announce, Apply, Effect, Persist, Restore, Role, Send, Snapshot
-from quorum.core.events import (
+from quorum._config import Config, Tuning
+from quorum._core.effects import Announce, Apply, Effect, Persist, Restore, Role, Send, Snapshot
+from quorum._core.events import (
     EntriesApplied,
     Event,
     Persisted,
@@ -16,8 +16,8 @@ from quorum.core.events import (
     Received,
     Recovered,
 )
-from quorum.core.messages import AppendEntries, AppendReply, Entries, Members, SnapshotMark
-from quorum.core.raft import APPLY_AHEAD_MAX, Raft
+from quorum._core.messages import AppendEntries, AppendReply, Entries, Members, SnapshotMark
+from quorum._core.raft import APPLY_AHEAD_MAX, Raft
 
 ALONE = SnapshotMark(members=Members(voters=("a",)))
 

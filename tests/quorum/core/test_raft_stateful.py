@@ -13,9 +13,9 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Apply, Persist, Restore, Send, Snapshot, Trim
-from quorum.core.events import (
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import Apply, Persist, Restore, Send, Snapshot, Trim
+from quorum._core.events import (
     Compacted,
     EntriesApplied,
     MembersProposed,
@@ -25,8 +25,8 @@ from quorum.core.events import (
     Received,
     TransferRequested,
 )
-from quorum.core.messages import Members
-from quorum.core.raft import Raft
+from quorum._core.messages import Members
+from quorum._core.raft import Raft
 from tests.simulation.raft.world.invariants import Invariants
 from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from quorum.core.effects import Answer, Refuse, Send
-from quorum.core.events import MembersProposed, ReadRequested, Received, TransferRequested
-from quorum.core.messages import (
+from quorum._core.effects import Answer, Refuse, Send
+from quorum._core.events import MembersProposed, ReadRequested, Received, TransferRequested
+from quorum._core.messages import (
     Identity,
     Members,
     ReadIndex,

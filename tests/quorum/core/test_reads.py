@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from quorum.config import Config
-from quorum.core.effects import Answer, Refusal, Refuse, Send
-from quorum.core.events import (
+from quorum._config import Config
+from quorum._core.effects import Answer, Refusal, Refuse, Send
+from quorum._core.events import (
     EntriesApplied,
     Persisted,
     Proposed,
@@ -15,7 +15,7 @@ from quorum.core.events import (
     Recovered,
     TransferRequested,
 )
-from quorum.core.messages import (
+from quorum._core.messages import (
     AppendEntries,
     AppendReply,
     Entries,
@@ -25,7 +25,7 @@ from quorum.core.messages import (
     SnapshotMark,
     TimeoutNow,
 )
-from quorum.core.raft import Raft
+from quorum._core.raft import Raft
 
 
 def answers(group, name):

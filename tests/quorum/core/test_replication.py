@@ -8,11 +8,11 @@ import hypothesis.strategies as st
 import pytest
 from hypothesis import given, settings
 
-from quorum.config import Config, Tuning
-from quorum.core.effects import Admit, Apply, Persist, Refusal, Refuse, Role, Send
-from quorum.core.events import Persisted, Proposed, Received, Recovered
-from quorum.core.messages import AppendEntries, AppendReply, Entries, Kind, Members, SnapshotMark
-from quorum.core.raft import Raft
+from quorum._config import Config, Tuning
+from quorum._core.effects import Admit, Apply, Persist, Refusal, Refuse, Role, Send
+from quorum._core.events import Persisted, Proposed, Received, Recovered
+from quorum._core.messages import AppendEntries, AppendReply, Entries, Kind, Members, SnapshotMark
+from quorum._core.raft import Raft
 from quorum.net import wire
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from quorum.core.effects import Answer, Refusal, Refuse, Role
-from quorum.core.events import PartReceived, ReadRequested, TransferRequested
-from quorum.core.roles import ANSWER_TIMEOUTS_MAX
+from quorum._core.effects import Answer, Refusal, Refuse, Role
+from quorum._core.events import PartReceived, ReadRequested, TransferRequested
+from quorum._core.roles import ANSWER_TIMEOUTS_MAX
 
 
 def test_a_leader_opens_its_term_with_a_noop(make_group):

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Apply, Persist, Report, Restore, Role, SendSnapshot, Snapshot, Trim
-from quorum.core.events import (
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import Apply, Persist, Report, Restore, Role, SendSnapshot, Snapshot, Trim
+from quorum._core.events import (
     Compacted,
     EntriesApplied,
     MembersProposed,
@@ -20,8 +20,8 @@ from quorum.core.events import (
     SnapshotRequested,
     SnapshotSent,
 )
-from quorum.core.messages import Entries, Kind, Members, SnapshotMark
-from quorum.core.raft import Raft
+from quorum._core.messages import Entries, Kind, Members, SnapshotMark
+from quorum._core.raft import Raft
 
 SMALL = Config(tail_entries=2, tuning=Tuning(snapshot_entries=10))
 ABC = Members(voters=("a", "b", "c"))

@@ -19,8 +19,8 @@ from typing import Any
 import pytest
 from attrs import define, field
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import (
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import (
     Admit,
     Announce,
     Answer,
@@ -36,14 +36,14 @@ from quorum.core.effects import (
     Snapshot,
     Trim,
 )
-from quorum.core.events import (
+from quorum._core.events import (
     MembersProposed,
     Persisted,
     ReadRequested,
     Received,
     TransferRequested,
 )
-from quorum.core.messages import (
+from quorum._core.messages import (
     AppendEntries,
     AppendReply,
     ConfirmLeader,

@@ -1,10 +1,10 @@
-"""quorum.core.transfer: a transfer succeeds only if its target leads."""
+"""quorum._core.transfer: a transfer succeeds only if its target leads."""
 
 from __future__ import annotations
 
-from quorum.core.effects import Answer, Refusal, Refuse
-from quorum.core.events import MembersProposed, TransferRequested
-from quorum.core.messages import Members, VoteReply
+from quorum._core.effects import Answer, Refusal, Refuse
+from quorum._core.events import MembersProposed, TransferRequested
+from quorum._core.messages import Members, VoteReply
 
 
 def outcome(group, tag):

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from quorum._objects.replicated_object import identity_of_object
 from quorum.batteries import Counter
 from quorum.lowlevel import Replicated
-from quorum.objects.replicated_object import identity_of_object
 
 USERS = """
 import functools, uuid
@@ -131,7 +131,7 @@ def test_a_module_with_the_name_of_a_library_belongs_to_the_application(tmp_path
     for name in ("catalog", "mailbox"):
         (tmp_path / f"{name}.py").touch()
     program = (
-        "from quorum.machine.source_files import is_library\n"
+        "from quorum._machine.source_files import is_library\n"
         "print(*filter(is_library, 'catalog mailbox rumor quorum.batteries json os sys'.split()))"
     )
 

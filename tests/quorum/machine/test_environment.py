@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = pytest.mark.long
 
-PROGRAM = "from quorum.machine.environment import describe_environment as it; print(it())"
+PROGRAM = "from quorum._machine.environment import describe_environment as it; print(it())"
 
 
 def described(*options, before="", **variables):

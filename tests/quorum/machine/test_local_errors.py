@@ -14,10 +14,10 @@ import trio
 from attrs import define, field
 
 from quorum import CommandFailed, command, migration
+from quorum._machine.state_machine import WithoutResult
+from quorum._objects.commands import encode
 from quorum.errors import MachineFailed
 from quorum.lowlevel import CommandMachine, Entries, Failed, Members, Replicated
-from quorum.machine.state_machine import WithoutResult
-from quorum.objects.commands import encode
 from quorum.testing import Cluster, open_cluster
 
 

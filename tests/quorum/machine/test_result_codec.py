@@ -1,4 +1,4 @@
-"""Tests of quorum.machine.result_codec: plain values as bytes, and back, exactly."""
+"""Tests of quorum._machine.result_codec: plain values as bytes, and back, exactly."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorum._machine.result_codec import DEPTH_MAX, decode, encode
 from quorum.lowlevel import Failed, WithoutResult
-from quorum.machine.result_codec import DEPTH_MAX, decode, encode
 
 KEYS = st.none() | st.booleans() | st.integers() | st.text() | st.binary()
 SAYINGS = st.builds(Failed, st.text()) | st.builds(WithoutResult, st.text())

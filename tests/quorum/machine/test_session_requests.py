@@ -1,4 +1,4 @@
-"""Tests of quorum.machine.session_requests: what clients write around their commands."""
+"""Tests of quorum._machine.session_requests: what clients write around their commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorum.machine.session_requests import (
+from quorum._machine.session_requests import (
     HEADER_BYTES,
     MAGIC,
     UINT_MAX,

@@ -1,4 +1,4 @@
-"""Tests of quorum.machine.session_snapshot: a table of sessions at rest."""
+"""Tests of quorum._machine.session_snapshot: a table of sessions at rest."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum.machine.result_codec import encode
-from quorum.machine.session_snapshot import Image, Limits, Row, pack, unpack
+from quorum._machine.result_codec import encode
+from quorum._machine.session_snapshot import Image, Limits, Row, pack, unpack
 
 LIMITS = Limits(sessions_max=3, window_max=4, ttl_ms=100, result_bytes_max=1024)
 NONE = encode(None, bytes_max=1)

@@ -13,9 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum import ConfigError
-from quorum.core import Entry, Kind
-from quorum.lowlevel import CommandMachine, Entries, Failed, WithoutResult
-from quorum.machine.session_requests import (
+from quorum._machine.session_requests import (
     MAGIC,
     close_request,
     command_request,
@@ -23,8 +21,10 @@ from quorum.machine.session_requests import (
     open_request,
     parse,
 )
-from quorum.machine.sessions import EXPIRED, FORGOTTEN, Sessions
-from quorum.machine.state_machine import snapshot_bytes
+from quorum._machine.sessions import EXPIRED, FORGOTTEN, Sessions
+from quorum._machine.state_machine import snapshot_bytes
+from quorum.core import Entry, Kind
+from quorum.lowlevel import CommandMachine, Entries, Failed, WithoutResult
 from tests.simulation.raft.world import run
 
 SECOND = 1_000

@@ -6,9 +6,9 @@ from random import Random
 
 import trio
 
-from quorum.core.messages import ANONYMOUS
+from quorum._core.messages import ANONYMOUS
 from quorum.lowlevel import TcpLinks
-from quorum.storage.memory_storage import MemoryIncoming
+from quorum.storage._memory_storage import MemoryIncoming
 
 
 class Mailbox:

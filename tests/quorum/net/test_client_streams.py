@@ -6,7 +6,7 @@ from typing import Any
 
 import trio.testing
 
-from quorum.net.client_port import ClientPort
+from quorum.net._client_port import ClientPort
 
 
 async def test_a_client_that_ends_before_its_first_byte_causes_no_warning(caplog):

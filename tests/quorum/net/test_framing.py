@@ -1,4 +1,4 @@
-"""quorum.net.framing: a stream of bytes cut into bodies."""
+"""quorum.net._framing: a stream of bytes cut into bodies."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum.errors import ProtocolError
-from quorum.net.framing import FrameReader, frame
+from quorum.net._framing import FrameReader, frame
 
 
 @given(st.lists(st.binary(max_size=50), max_size=6), st.lists(st.integers(0, 400), max_size=8))

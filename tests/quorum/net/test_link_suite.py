@@ -10,9 +10,9 @@ import pytest
 from quorum import Config
 from quorum.lowlevel import MemoryNetwork, TcpLinks
 from quorum.net import wire
-from quorum.net.memory import MemoryLink
+from quorum.net._memory import MemoryLink
 from quorum.testing import LINK_CHECKS
-from quorum.testing import link_checks as links
+from quorum.testing import _link_checks as links
 
 
 def memory():
@@ -137,7 +137,7 @@ class WithoutSnapshots(MemoryLink):
 )
 async def test_a_poor_transport_does_not_pass(kind, check, monkeypatch, autojump_clock):
     """Each of these would make a cluster that fails now and then."""
-    monkeypatch.setattr("quorum.net.memory.MemoryLink", kind)
+    monkeypatch.setattr("quorum.net._memory.MemoryLink", kind)
     with pytest.RaisesGroup(AssertionError, flatten_subgroups=True):
         await check(MemoryNetwork().link)
 
@@ -145,5 +145,5 @@ async def test_a_poor_transport_does_not_pass(kind, check, monkeypatch, autojump
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
 async def test_a_limited_link_passes_with_settings_that_fit(check, monkeypatch, autojump_clock):
     """The guide offers this instead of cutting messages into frames."""
-    monkeypatch.setattr("quorum.net.memory.MemoryLink", Limited)
+    monkeypatch.setattr("quorum.net._memory.MemoryLink", Limited)
     await check(MemoryNetwork().link, Config(message_bytes_max=64_000, command_bytes_max=60_000))

@@ -1,14 +1,14 @@
-"""Tests of quorum.net.memory: a network in one process that can be slow, cut and healed."""
+"""Tests of quorum.net._memory: a network in one process that can be slow, cut and healed."""
 
 from __future__ import annotations
 
 import pytest
 import trio
 
-from quorum.core.effects import Send
-from quorum.core.messages import ANONYMOUS, InstallSnapshot, SnapshotMark, TimeoutNow
+from quorum._core.effects import Send
+from quorum._core.messages import ANONYMOUS, InstallSnapshot, SnapshotMark, TimeoutNow
 from quorum.lowlevel import MemoryNetwork
-from quorum.storage.memory_storage import MemoryIncoming, MemorySnapshot
+from quorum.storage._memory_storage import MemoryIncoming, MemorySnapshot
 
 
 class Mailbox:

@@ -7,11 +7,11 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from quorum.core.messages import Identity
-from quorum.net.addresses import OwnAddress
-from quorum.net.peer import Peer, Process
+from quorum._core.messages import Identity
+from quorum.net._addresses import OwnAddress
+from quorum.net._peer import Peer, Process
 from quorum.net.wire import Announcement
-from quorumkit.dialler import Dialler
+from quorumkit._dialler import Dialler
 from tests.quorum.net.helpers import open_links
 
 OLD, NEW, NAMED = ("10.0.0.1", 1), ("10.0.0.2", 1), ("ann.example", 1)

@@ -1,4 +1,4 @@
-"""Tests of quorum.net.peer: connections that break, fall silent, or carry large messages."""
+"""Tests of quorum.net._peer: connections that break, fall silent, or carry large messages."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import trio
 from attrs import define, field
 
 from quorum import Config
-from quorum.core.effects import Send
-from quorum.core.messages import AppendEntries, Entries, TimeoutNow
+from quorum._core.effects import Send
+from quorum._core.messages import AppendEntries, Entries, TimeoutNow
 from quorum.lowlevel import Members
-from quorum.net import peer as peers
-from quorum.net import tcp
-from quorum.net.connection import RECEIVING, Connection, greet
-from quorum.net.framing import FrameReader, frame
-from quorum.net.peer import Peer
+from quorum.net import _peer as peers
+from quorum.net import _tcp as tcp
+from quorum.net._connection import RECEIVING, Connection, greet
+from quorum.net._framing import FrameReader, frame
+from quorum.net._peer import Peer
 from quorum.net.wire import Hello
-from quorumkit.dialler import Dialler
+from quorumkit._dialler import Dialler
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20

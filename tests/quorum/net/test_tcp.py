@@ -1,4 +1,4 @@
-"""Tests of quorum.net.tcp, connection and transfer: real sockets on the loopback interface."""
+"""Tests of quorum.net._tcp, connection and transfer: real sockets on the loopback interface."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ import trio.testing
 from attrs import evolve
 
 from quorum import Config, ConfigError
-from quorum.config import tuned
-from quorum.core.effects import Send
-from quorum.core.messages import (
+from quorum._config import tuned
+from quorum._core.effects import Send
+from quorum._core.messages import (
     AppendEntries,
     AppendReply,
     Entries,
@@ -27,14 +27,15 @@ from quorum.core.messages import (
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.lowlevel import JournalStorage, Members, MemoryStorage, TcpLinks, open_server
-from quorum.net import connection, peer
-from quorum.net import snapshot_transfer as transfer
-from quorum.net import tcp as links
-from quorum.net.connection import Connection, greet, welcome
-from quorum.net.framing import MAGIC, FrameReader, frame
+from quorum.net import _connection as connection
+from quorum.net import _peer as peer
+from quorum.net import _snapshot_transfer as transfer
+from quorum.net import _tcp as links
+from quorum.net._connection import Connection, greet, welcome
+from quorum.net._framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, Purpose, SnapshotChunk, encode, encode_chunk, encode_hello
-from quorum.storage.memory_storage import MemoryIncoming, MemorySnapshot
-from quorumkit.addresses import format_address
+from quorum.storage._memory_storage import MemoryIncoming, MemorySnapshot
+from quorumkit._addresses import format_address
 from tests.quorum.net.helpers import Mailbox, call, open_links, wait_until
 
 MARK = SnapshotMark(7, 3, 0, Members(voters=("ann", "bob")))

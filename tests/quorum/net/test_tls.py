@@ -1,4 +1,4 @@
-"""Tests of quorum.net.tls: which peers are accepted, and what both ends log."""
+"""Tests of quorum.net._tls: which peers are accepted, and what both ends log."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from quorum import ConfigError, Tls
-from quorum.core.effects import Send
-from quorum.core.messages import InstallSnapshot, SnapshotMark, TimeoutNow
+from quorum._core.effects import Send
+from quorum._core.messages import InstallSnapshot, SnapshotMark, TimeoutNow
 from quorum.errors import ProtocolError
 from quorum.lowlevel import TcpLinks
-from quorum.net import tcp as links
-from quorum.net.connection import greet
-from quorum.net.framing import MAGIC, frame
+from quorum.net import _tcp as links
+from quorum.net._connection import greet
+from quorum.net._framing import MAGIC, frame
 from quorum.net.wire import Hello, encode_hello
-from quorum.storage.memory_storage import MemorySnapshot
-from quorumkit import streams
+from quorum.storage._memory_storage import MemorySnapshot
+from quorumkit import _streams as streams
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20

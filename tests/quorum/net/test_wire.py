@@ -9,10 +9,9 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum.codec import COMMANDS_MAX
-from quorum.config import Config, Tuning
-from quorum.core.effects import Refusal
-from quorum.core.messages import (
+from quorum._config import Config, Tuning
+from quorum._core.effects import Refusal
+from quorum._core.messages import (
     MEMBERS_BYTES_MAX,
     NAME_BYTES_MAX,
     AppendEntries,
@@ -37,8 +36,9 @@ from quorum.core.messages import (
     TimeoutNow,
     VoteReply,
 )
+from quorum.codec import COMMANDS_MAX
 from quorum.errors import ProtocolError, WrongCluster
-from quorum.net.framing import FRAME_BYTES_MAX
+from quorum.net._framing import FRAME_BYTES_MAX
 from quorum.net.wire import (
     CHUNK_BYTES_MAX,
     VERSION,

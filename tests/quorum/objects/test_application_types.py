@@ -28,15 +28,15 @@ from pydantic import (
 )
 
 from quorum import ConfigError, command, register_type
+from quorum._core.messages import Entries
+from quorum._machine.state_machine import succeeded
+from quorum._objects.cattrs_types import CONVERTER
+from quorum._objects.commands import NotUpgraded, command_of
+from quorum._objects.conversion import needs_no_type
+from quorum._objects.unions import union_hooks
 from quorum.batteries import Set
-from quorum.core.messages import Entries
 from quorum.errors import AppliedWithoutResult, MachineFailed, MachineTooOld
 from quorum.lowlevel import Replicated, encode
-from quorum.machine.state_machine import succeeded
-from quorum.objects.cattrs_types import CONVERTER
-from quorum.objects.commands import NotUpgraded, command_of
-from quorum.objects.conversion import needs_no_type
-from quorum.objects.unions import union_hooks
 from quorum.testing import check_upgrade
 
 T = TypeVar("T")
@@ -421,7 +421,7 @@ def test_a_class_with_a_tag_cannot_be_renamed():
 @pytest.mark.long
 def test_pydantic_is_not_imported():
     """It is no dependency."""
-    code = "import sys, quorum.objects.cattrs_types; assert 'pydantic' not in sys.modules"
+    code = "import sys, quorum._objects.cattrs_types; assert 'pydantic' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

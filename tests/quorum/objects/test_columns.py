@@ -21,14 +21,14 @@ from hypothesis import strategies as st
 from pydantic import BaseModel
 
 from quorum import ConfigError, command, register_type
+from quorum._objects.active_schema import ActiveSchema, encode_schemas
+from quorum._objects.column_format import plain_of
+from quorum._objects.columns import LEVELS_MAX, Columns
+from quorum._objects.conversion import Form
+from quorum._objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
+from quorum._objects.replicated_object import Replicated
+from quorum._objects.shared_objects import may_have_shared, shared_places
 from quorum.errors import MachineTooOld
-from quorum.objects.active_schema import ActiveSchema, encode_schemas
-from quorum.objects.column_format import plain_of
-from quorum.objects.columns import LEVELS_MAX, Columns
-from quorum.objects.conversion import Form
-from quorum.objects.object_graph import BLOCK, DEPTH_MAX, differ, difference
-from quorum.objects.replicated_object import Replicated
-from quorum.objects.shared_objects import may_have_shared, shared_places
 
 T = TypeVar("T")
 
@@ -301,7 +301,7 @@ def test_a_class_that_runs_its_own_code_is_read_back():
 
 def test_a_simple_class_is_not_read_back(monkeypatch):
     """That is most of the time that columns save."""
-    monkeypatch.setattr("quorum.objects.layouts.differ", None)
+    monkeypatch.setattr("quorum._objects.layouts.differ", None)
 
     assert Columns(dict[str, list[Simple]]).pack({"a": [Simple(1)]})
 

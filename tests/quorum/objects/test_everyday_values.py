@@ -13,10 +13,10 @@ import pytest
 from attrs import Factory, define
 
 from quorum import command
+from quorum._machine.state_machine import succeeded
+from quorum._objects.commands import command_of
 from quorum.batteries import Dict
 from quorum.lowlevel import Replicated
-from quorum.machine.state_machine import succeeded
-from quorum.objects.commands import command_of
 from quorum.testing import open_cluster
 from tests.quorum.objects.test_replicated_object import log
 

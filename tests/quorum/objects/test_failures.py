@@ -13,9 +13,9 @@ from pydantic import TypeAdapter, ValidationError
 
 import quorum
 from quorum import CommandFailed, Unavailable, command, errors
-from quorum.machine import result_codec
-from quorum.machine.state_machine import succeeded
-from quorum.objects.failures import as_own_type, failure_of
+from quorum._machine import result_codec
+from quorum._machine.state_machine import succeeded
+from quorum._objects.failures import as_own_type, failure_of
 
 
 class SoldOut(LookupError):

@@ -5,10 +5,10 @@ from attrs import define, field, frozen
 
 import quorum
 from quorum import Call, Denied, Guarded, Immutable, command
+from quorum._objects import immutable
+from quorum._objects.commands import CommandMethod
+from quorum._objects.immutable import LastAnswers
 from quorum.batteries import Table
-from quorum.objects import immutable
-from quorum.objects.commands import CommandMethod
-from quorum.objects.immutable import LastAnswers
 from tests.quorum.calls.test_slow_calls import parts
 
 

@@ -23,17 +23,17 @@ from pydantic import BaseModel, create_model
 from typing_extensions import TypedDict
 
 from quorum import command
+from quorum._objects.active_schema import ActiveSchema, encode_schemas
+from quorum._objects.column_digest import digest_of
+from quorum._objects.column_format import column_of, plain_of
+from quorum._objects.columns import ATOMS, Columns
+from quorum._objects.commands import CommandMethod
+from quorum._objects.conversion import Form
+from quorum._objects.object_graph import BLOCK, DEPTH_MAX, difference
+from quorum._objects.pydantic_models import values_only
+from quorum._objects.schema import Schema
+from quorum._objects.shared_objects import shared_places
 from quorum.lowlevel import Replicated
-from quorum.objects.active_schema import ActiveSchema, encode_schemas
-from quorum.objects.column_digest import digest_of
-from quorum.objects.column_format import column_of, plain_of
-from quorum.objects.columns import ATOMS, Columns
-from quorum.objects.commands import CommandMethod
-from quorum.objects.conversion import Form
-from quorum.objects.object_graph import BLOCK, DEPTH_MAX, difference
-from quorum.objects.pydantic_models import values_only
-from quorum.objects.schema import Schema
-from quorum.objects.shared_objects import shared_places
 
 Status = StrEnum("Status", ["OPEN", "PAID"])
 Level = IntEnum("Level", ["LOW", "HIGH"])
@@ -282,7 +282,7 @@ def test_everyday_records_are_never_compared_with_a_copy(make, count, monkeypatc
 
     copies()  # the members of an enum are compared once
     for name in ("layouts.differ", "commands.differ", "commands.difference"):
-        monkeypatch.setattr(f"quorum.objects.{name}", lambda *_: pytest.fail("it was compared"))
+        monkeypatch.setattr(f"quorum._objects.{name}", lambda *_: pytest.fail("it was compared"))
     assert difference([values] * 4, copies(), DEPTH_MAX) is None
 
 
@@ -290,7 +290,7 @@ def test_a_cached_property_keeps_a_state_on_the_fast_path(monkeypatch):
     """It is computed again after a restore, as the indexes of a table are."""
     columns, one = Columns(Order), order()
     assert one.first_tag == "a"
-    monkeypatch.setattr("quorum.objects.layouts.differ", None)
+    monkeypatch.setattr("quorum._objects.layouts.differ", None)
     assert one == columns.unpack(decoded(columns.pack(one)))
 
 

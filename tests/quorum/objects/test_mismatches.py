@@ -18,15 +18,15 @@ import pytest
 from pydantic import BaseModel
 
 from quorum import blocking, command
-from quorum.cli.app import main
-from quorum.core.messages import Entries
+from quorum._cli.app import main
+from quorum._core.messages import Entries
+from quorum._machine.state_machine import WithoutResult
+from quorum._objects.commands import CommandMethod, command_of, encode
+from quorum._objects.mismatches import TolerantForm
+from quorum._objects.object_graph import DEPTH_MAX, difference
 from quorum.errors import SnapshotFailed
 from quorum.lowlevel import Replicated
-from quorum.machine.state_machine import WithoutResult
 from quorum.metrics import ServerCollector
-from quorum.objects.commands import CommandMethod, command_of, encode
-from quorum.objects.mismatches import TolerantForm
-from quorum.objects.object_graph import DEPTH_MAX, difference
 from quorumkit import free_ports
 
 
@@ -101,7 +101,7 @@ ANNOTATIONS = [
 @pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
 def test_each_supported_value_is_kept_under_each_annotation(annotation, monkeypatch):
     """It survives a snapshot with the same digest, and reaches a client."""
-    monkeypatch.setattr("quorum.objects.commands._ROW_VALUES_MAX", 0)
+    monkeypatch.setattr("quorum._objects.commands._ROW_VALUES_MAX", 0)
     check_that_values_are_kept(annotation, VALUES)
 
 

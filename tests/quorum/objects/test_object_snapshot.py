@@ -14,10 +14,10 @@ import trio
 from attrs import define, field
 
 from quorum import Config, ConfigError, command
+from quorum._machine.state_machine import snapshot_bytes
+from quorum._objects.commands import ARGUMENT_DEPTH_MAX, encode
+from quorum._objects.replicated_object import Replicated
 from quorum.errors import SnapshotFailed
-from quorum.machine.state_machine import snapshot_bytes
-from quorum.objects.commands import ARGUMENT_DEPTH_MAX, encode
-from quorum.objects.replicated_object import Replicated
 from quorum.testing import open_cluster
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)

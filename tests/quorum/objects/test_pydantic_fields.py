@@ -18,10 +18,10 @@ import pydantic as p
 import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
-from quorum.objects.conversion import Form
-from quorum.objects.replicated_object import Replicated
-from quorum.objects.schema import Schema
-from quorum.objects.translation import Translator
+from quorum._objects.conversion import Form
+from quorum._objects.replicated_object import Replicated
+from quorum._objects.schema import Schema
+from quorum._objects.translation import Translator
 from tests.quorum.objects.test_application_types import apply, call, keeper, restored
 
 T = TypeVar("T")

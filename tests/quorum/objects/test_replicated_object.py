@@ -12,11 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum import NOW, ConfigError, Moment, command
+from quorum._machine.state_machine import snapshot_bytes
+from quorum._objects.commands import command_of, encode
 from quorum.batteries import Dict, Queue
 from quorum.errors import MachineTooOld
 from quorum.lowlevel import Entries, Failed, Replicated, WithoutResult
-from quorum.machine.state_machine import snapshot_bytes
-from quorum.objects.commands import command_of, encode
 from tests.simulation.raft.world import run
 
 

@@ -13,10 +13,10 @@ import pytest
 from attrs import define, field, frozen
 
 from quorum import batteries, command
+from quorum._machine.state_machine import snapshot_bytes
+from quorum._objects.commands import encode
+from quorum._objects.shared_objects import share, shared_places
 from quorum.lowlevel import Entries, Replicated
-from quorum.machine.state_machine import snapshot_bytes
-from quorum.objects.commands import encode
-from quorum.objects.shared_objects import share, shared_places
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -153,7 +153,7 @@ def test_an_object_that_contains_itself_is_refused_with_both_places():
 
 def test_sharing_that_a_restore_would_lose_is_refused_with_both_places(monkeypatch):
     """The snapshot is read back, and its shared objects are compared."""
-    monkeypatch.setattr("quorum.objects.object_snapshot.share", lambda *_: None)
+    monkeypatch.setattr("quorum._objects.object_snapshot.share", lambda *_: None)
     job = Job()
     with pytest.raises(ValueError, match=r"`queue\[0\]` and `by_name\['sweep'\]`"):
         restored(Jobs({"sweep": job}, queue=deque([job])))

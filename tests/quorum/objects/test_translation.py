@@ -12,9 +12,9 @@ import cbor2
 import pytest
 from attrs import define, field, frozen
 
-from quorum.objects.conversion import Form
-from quorum.objects.schema import Schema
-from quorum.objects.translation import Translator, Untranslatable
+from quorum._objects.conversion import Form
+from quorum._objects.schema import Schema
+from quorum._objects.translation import Translator, Untranslatable
 
 T = TypeVar("T")
 

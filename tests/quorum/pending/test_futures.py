@@ -1,11 +1,11 @@
-"""Tests of quorum.pending.futures: each callback gets the outcome, without an event loop."""
+"""Tests of quorum.pending._futures: each callback gets the outcome, without an event loop."""
 
 from __future__ import annotations
 
 import pytest
 
 from quorum.errors import Stopped
-from quorum.pending.futures import Future, SharedFuture, stopped
+from quorum.pending._futures import Future, SharedFuture, stopped
 
 
 @pytest.mark.parametrize("kind", [Future, SharedFuture])

@@ -1,4 +1,4 @@
-"""Tests of quorum.pending.requests with trio: every caller gets its own answer, exactly once."""
+"""Tests of quorum.pending._requests with trio: every caller gets its own answer, exactly once."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from hypothesis import strategies as st
 from trio.testing import wait_all_tasks_blocked
 
 from quorum import Config, Indeterminate, Stopped
-from quorum.config import tuned
-from quorum.core.effects import Refusal, Refuse
-from quorum.core.events import MembersProposed, Proposed, ReadRequested, TransferRequested
-from quorum.core.messages import Kind
+from quorum._config import tuned
+from quorum._core.effects import Refusal, Refuse
+from quorum._core.events import MembersProposed, Proposed, ReadRequested, TransferRequested
+from quorum._core.messages import Kind
+from quorum._trio.futures import PendingTasks
 from quorum.errors import NotLeader, Superseded
 from quorum.lowlevel import Entries, Members
-from quorum.pending import requests as pending_module
-from quorum.pending.futures import stopped
-from quorum.trio.futures import PendingTasks
+from quorum.pending import _requests as pending_module
+from quorum.pending._futures import stopped
 
 
 @pytest.fixture

@@ -14,11 +14,11 @@ from attrs import define, field, frozen
 
 import quorum
 from quorum import aio, blocking, command
+from quorum._cli.app import main
+from quorum._objects.commands import encode
+from quorum._remote import protocol, service
 from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
-from quorum.cli.app import main
-from quorum.net.framing import MAGIC, PREFIX, frame
-from quorum.objects.commands import encode
-from quorum.remote import protocol, service
+from quorum.net._framing import MAGIC, PREFIX, frame
 from quorumkit import free_ports
 from tests.quorum.disk_cluster import until
 from tests.quorum.net.test_tls import Issuer

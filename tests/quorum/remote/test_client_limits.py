@@ -11,15 +11,16 @@ import pytest
 import trio
 
 import quorum
+from quorum._calls import batches
+from quorum._remote import answers, protocol
+from quorum._remote.core import client as client_core
 from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
-from quorum.calls import batches
-from quorum.net import client_port, connection
-from quorum.net.framing import MAGIC, PREFIX
-from quorum.remote import answers, protocol
-from quorum.remote.core import client as client_core
+from quorum.net import _client_port as client_port
+from quorum.net import _connection as connection
+from quorum.net._framing import MAGIC, PREFIX
 from quorumkit import free_ports
-from quorumkit.addresses import parse_address
-from quorumkit.system import allow_open_files
+from quorumkit._addresses import parse_address
+from quorumkit._system import allow_open_files
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.remote.test_client import App, Servers, current_connection
 
@@ -133,7 +134,7 @@ async def test_a_client_can_hold_a_lock(secure):
 SERVER_WITH_FEW_FILES = """
 import resource, sys
 from quorum import batteries, blocking
-from quorum.net import client_port
+from quorum.net import _client_port as client_port
 client_port.CLIENT_SILENT_CHECKS_MAX = 600  # the test's callers send no keepalives
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, int(sys.argv[3])))
 with blocking.serve(batteries.Counter(), directory=sys.argv[1], listen=sys.argv[2]):

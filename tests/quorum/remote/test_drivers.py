@@ -14,12 +14,12 @@ import trio
 
 import quorum
 from quorum import aio, blocking
+from quorum._remote import protocol, service
+from quorum._remote.core import client as client_core
+from quorum._remote.core.client import ClientCore
+from quorum._remote.core.connection import ClientConnection
 from quorum.batteries import Leases, Lock, hold
-from quorum.remote import protocol, service
-from quorum.remote.core import client as client_core
-from quorum.remote.core.client import ClientCore
-from quorum.remote.core.connection import ClientConnection
-from quorumkit.bridge.portal import Portal
+from quorumkit._bridge.portal import Portal
 from tests.quorum.calls.test_slow_calls import parts
 from tests.quorum.disk_cluster import until
 from tests.quorum.net.test_tls import Issuer

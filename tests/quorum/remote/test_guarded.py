@@ -10,15 +10,15 @@ from attrs import define, field
 
 import quorum
 from quorum import Call, Denied, Guarded, aio, blocking, caller_of, command, current_call
+from quorum._cli.app import main
+from quorum._objects.commands import command_of
+from quorum._objects.replicated_object import Write
+from quorum._remote import service
+from quorum._remote.client import read_as_json
+from quorum._remote.gate import Gate
+from quorum._trio.server import loop_of, simulate_crash
 from quorum.batteries import Lock, Table, hold
-from quorum.cli.app import main
-from quorum.objects.commands import command_of
-from quorum.objects.replicated_object import Write
-from quorum.remote import service
-from quorum.remote.client import read_as_json
-from quorum.remote.gate import Gate
 from quorum.testing import open_cluster
-from quorum.trio.server import loop_of, simulate_crash
 from tests.quorum.calls.test_slow_calls import parts
 from tests.quorum.calls.test_watches import Watchers
 from tests.quorum.disk_cluster import until

@@ -4,9 +4,9 @@ import pytest
 from attrs import Factory, define
 
 import quorum
+from quorum._objects.replicated_object import Replicated
+from quorum._remote.methods import find_query
 from quorum.errors import MachineTooOld
-from quorum.objects.replicated_object import Replicated
-from quorum.remote.methods import find_query
 
 
 @define

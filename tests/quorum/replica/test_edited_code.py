@@ -10,17 +10,17 @@ import trio
 from attrs import define, field, make_class
 
 from quorum import QuorumError, command
+from quorum._cli.app import main
+from quorum._trio.backup_file import open_backup
+from quorum._trio.digest_taker import DigestTaker
+from quorum._trio.machine_host import MachineHost
+from quorum._trio.server import handing_over, loop_of, simulate_crash
 from quorum.batteries import Counter
-from quorum.cli.app import main
 from quorum.errors import MachineFailed, StateDiffers
 from quorum.health import NOT_COMPARED, check
 from quorum.lowlevel import JournalStorage, Members, MemoryStorage, Replicated
 from quorum.metrics import ServerCollector
 from quorum.testing import Cluster
-from quorum.trio.backup_file import open_backup
-from quorum.trio.digest_taker import DigestTaker
-from quorum.trio.machine_host import MachineHost
-from quorum.trio.server import handing_over, loop_of, simulate_crash
 from tests.quorum.trio.test_comparison import running, write
 
 NAMES = ["al", "eva", "bo"]
@@ -146,7 +146,7 @@ def size(request):
 @pytest.fixture
 def large(monkeypatch):
     """Take no digest before an answer, as for a large or busy state."""
-    monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
+    monkeypatch.setattr("quorum._trio.recorder.Recorder._take_digest", lambda _: None)
 
 
 # A clean stop.
@@ -287,7 +287,7 @@ async def test_answers_wait_for_digests_only_while_they_are_quick(monkeypatch):
     """One slow digest may be a garbage collection, but two in a row show that the state is slow."""
     seconds = [1.0, 0.0, 1.0, 1.0]
     readings = (reading for each in seconds for reading in (0.0, each))
-    monkeypatch.setattr("quorum.trio.digest_taker.thread_time", lambda: next(readings, 0.0))
+    monkeypatch.setattr("quorum._trio.digest_taker.thread_time", lambda: next(readings, 0.0))
     unused: Any = None
     digests = DigestTaker(MachineHost(Replicated(OLD())), unused, unused, every=0, is_needed=bool)
 
@@ -467,7 +467,7 @@ async def test_the_reported_range_spares_what_was_compared_before_the_restart(au
 
 async def test_a_busy_server_is_compared_right_after_its_start(autojump_clock, monkeypatch):
     """The periodic comparison is an hour away, as for a very large state."""
-    monkeypatch.setattr("quorum.trio.digest_taker.log2", lambda _: 12)
+    monkeypatch.setattr("quorum._trio.digest_taker.log2", lambda _: 12)
     async with running() as (cluster, leader, (restarted, _)):
         await write(cluster, leader, 1)
         await cluster.stop(restarted)

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 import quorum
+from quorum._remote import joining
 from quorum.batteries import Counter
-from quorum.remote import joining
 from quorum.settings import load_settings
-from quorumkit.secret import new_secret
+from quorumkit._secret import new_secret
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.trio.site import NAMES, QUICK, Site
 

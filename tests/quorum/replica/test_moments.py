@@ -4,12 +4,12 @@ import trio
 from attrs import define, field
 
 from quorum import NOW, Moment, command, migration
-from quorum.calls.releases import encode_at_once
-from quorum.core.messages import Entries, Kind
+from quorum._calls.releases import encode_at_once
+from quorum._core.messages import Entries, Kind
+from quorum._objects.batch_format import join_calls
+from quorum._objects.commands import command_of, encode
+from quorum._objects.replicated_object import Write
 from quorum.lowlevel import Replicated
-from quorum.objects.batch_format import join_calls
-from quorum.objects.commands import command_of, encode
-from quorum.objects.replicated_object import Write
 from quorum.testing import open_cluster
 
 

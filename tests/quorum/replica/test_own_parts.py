@@ -11,10 +11,10 @@ import trio
 from attrs import evolve
 
 import quorum
+from quorum._trio.server import simulate_crash
 from quorum.batteries import Counter
 from quorum.net import Link, wire
 from quorum.storage import Storage
-from quorum.trio.server import simulate_crash
 from tests.quorum.replica.test_edited_code import OLD, SUFFIXED
 
 

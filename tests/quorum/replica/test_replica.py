@@ -1,4 +1,4 @@
-"""Tests of quorum.replica.replica: a typed object on every server, each command once."""
+"""Tests of quorum._replica.replica: a typed object on every server, each command once."""
 
 from __future__ import annotations
 

@@ -12,15 +12,16 @@ import pytest
 import trio
 
 import quorum
+from quorum._cli.app import main
+from quorum._remote import protocol
 from quorum.batteries import Counter, Lock
-from quorum.cli.app import main
-from quorum.net import client_port, tcp
-from quorum.net.framing import MAGIC, PREFIX
-from quorum.net.tls import SecretTls
-from quorum.remote import protocol
+from quorum.net import _client_port as client_port
+from quorum.net import _tcp as tcp
+from quorum.net._framing import MAGIC, PREFIX
+from quorum.net._tls import SecretTls
 from quorum.settings import load_settings
-from quorumkit.addresses import parse_address
-from quorumkit.secret import new_secret, read_secret
+from quorumkit._addresses import parse_address
+from quorumkit._secret import new_secret, read_secret
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.trio.site import NAMES, Site
 
@@ -231,7 +232,7 @@ def test_a_secret_needs_no_writable_folder(tmp_path, monkeypatch):
 
 async def test_a_slow_command_is_logged_without_its_arguments(tmp_path, monkeypatch, caplog):
     """They may be passwords."""
-    monkeypatch.setattr("quorum.trio.applier.SLOW_SECONDS", -1)
+    monkeypatch.setattr("quorum._trio.applier.SLOW_SECONDS", -1)
     async with quorum.serve(Lock(), directory=tmp_path) as lock:
         await lock.do(Lock.acquire, "open-sesame", 10)
     assert "the state machine took" in caplog.text

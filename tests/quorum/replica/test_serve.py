@@ -10,11 +10,11 @@ import pytest
 import trio
 
 from quorum import Config, ConfigError, aio, blocking, serve
+from quorum._cli.app import main
 from quorum.batteries import Counter
-from quorum.cli.app import main
 from quorum.errors import AlreadyFounded, StorageError
 from quorum.health import check
-from quorum.storage.journal_storage import JournalStorage
+from quorum.storage._journal_storage import JournalStorage
 from quorumkit import free_ports
 
 FAST = Config(heartbeat=0.02, election_timeout=0.1)
@@ -130,7 +130,7 @@ def test_a_failed_server_ends_the_process_on_request(environment, monkeypatch, e
     """Its status is one that systemd takes for a failure."""
     statuses = []
     monkeypatch.setattr(os, "_exit", statuses.append)
-    monkeypatch.setattr("quorum.replica.serve.shutdown", lambda: None)
+    monkeypatch.setattr("quorum._replica.serve.shutdown", lambda: None)
 
     async def fail(*_arguments, **_options):
         raise StorageError(os.strerror(errno.EIO))

@@ -123,7 +123,7 @@ class _FaultyLock:
 
 @define(eq=False)
 class FaultyDisk:
-    """A simulated disk that loses data that was not synced (see `quorum.storage.disk.Disk`).
+    """A simulated disk that loses data that was not synced (see `quorum.storage._disk.Disk`).
 
     `before` is called with the name and the number (from 1) of each operation. If it raises an
     OSError, the operation fails with it. If it raises `PowerCut`, nothing happens on this disk any

@@ -1,4 +1,4 @@
-"""quorum.storage.journal_files under power cuts and damage, exhaustively on a small journal.
+"""quorum.storage._journal_files under power cuts and damage, exhaustively on a small journal.
 
 The journal is small, so nothing is sampled: a power cut before and during every operation, with
 everything that it may leave on the disk; every bit and every length of every file.
@@ -15,13 +15,13 @@ from typing import TypeAlias
 import pytest
 from attrs import evolve
 
-from quorum.core.effects import Persist, Trim
-from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Kind, Members, SnapshotMark
+from quorum._core.effects import Persist, Trim
+from quorum._core.events import Recovered
+from quorum._core.messages import Entries, Kind, Members, SnapshotMark
 from quorum.errors import CorruptJournal, DiskFull, StorageError
-from quorum.storage.journal_files import JournalFiles, Layout
-from quorum.storage.replay import Outline, Replay
-from quorum.testing.storages import entries, write
+from quorum.storage._journal_files import JournalFiles, Layout
+from quorum.storage._replay import Outline, Replay
+from quorum.testing._storages import entries, write
 from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 
 PLACE = Path("/journal")

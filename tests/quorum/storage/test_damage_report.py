@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from quorum.core.effects import Trim
-from quorum.core.messages import SnapshotMark
+from quorum._core.effects import Trim
+from quorum._core.messages import SnapshotMark
 from quorum.errors import CorruptJournal
-from quorum.storage.disk import RealDisk
-from quorum.storage.journal_files import JournalFiles, Layout
-from quorum.storage.record_format import read_record
-from quorum.storage.replay import Outline
-from quorum.testing.storages import entries, write
+from quorum.storage._disk import RealDisk
+from quorum.storage._journal_files import JournalFiles, Layout
+from quorum.storage._record_format import read_record
+from quorum.storage._replay import Outline
+from quorum.testing._storages import entries, write
 
 MARK = SnapshotMark(2, 1, 10)
 

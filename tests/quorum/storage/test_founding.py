@@ -5,13 +5,13 @@ from unittest.mock import Mock
 import pytest
 
 import quorum
+from quorum._cli.app import main
+from quorum._core.extensions.lineage import recovered_id
+from quorum._remote import joining
+from quorum._remote.core.connection import Greeting
 from quorum.batteries import Counter
-from quorum.cli.app import main
-from quorum.core.extensions.lineage import recovered_id
-from quorum.remote import joining
-from quorum.remote.core.connection import Greeting
-from quorum.storage.founding import INIT_FILE
-from quorum.storage.recovery import recover
+from quorum.storage._founding import INIT_FILE
+from quorum.storage._recovery import recover
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.replica.test_join import site  # noqa: F401 - a fixture
 from tests.quorum.trio.site import NAMES, QUICK
@@ -77,8 +77,8 @@ async def test_a_start_with_join_reads_the_journal_once(site, monkeypatch):
     await start_alone(site, "n1")
     await site.stop("n1")
     replays = Mock(wraps=recover)
-    monkeypatch.setattr("quorum.storage.founding.recover", replays)
-    monkeypatch.setattr("quorum.storage.journal_files.recover", replays)
+    monkeypatch.setattr("quorum.storage._founding.recover", replays)
+    monkeypatch.setattr("quorum.storage._journal_files.recover", replays)
     async with serve(site, "n1", join=site.members.values()):
         assert replays.call_count == 1
 

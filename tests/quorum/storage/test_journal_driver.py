@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorum.config import tuned
+from quorum._config import tuned
 from quorum.errors import StorageError
 from quorum.lowlevel import JournalStorage, MemoryNetwork, open_server
 

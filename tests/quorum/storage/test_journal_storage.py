@@ -1,4 +1,4 @@
-"""quorum.storage.journal_storage, .worker and .disk: threads, failures and the real file system."""
+"""`JournalStorage`, its worker and its disk: threads, failures and the real file system."""
 
 from __future__ import annotations
 
@@ -15,15 +15,17 @@ import trio
 import trio.testing
 from attrs import evolve
 
-from quorum.core.effects import Trim
-from quorum.core.messages import Members, SnapshotMark
+from quorum._core.effects import Trim
+from quorum._core.messages import Members, SnapshotMark
 from quorum.errors import AlreadyFounded, ConfigError, SnapshotFailed, StorageError, WrongDirectory
-from quorum.storage import CHUNK_BYTES, SPARE_SNAPSHOTS_MAX, journal_storage, segment_writer
-from quorum.storage.disk import RealDisk
-from quorum.storage.journal_storage import PROBE_WRITES, SHORT_ENTRIES, JournalStorage
-from quorum.storage.worker_thread import WorkerThread
-from quorum.testing.storages import entries, write
-from quorumkit import system
+from quorum.storage import CHUNK_BYTES, SPARE_SNAPSHOTS_MAX
+from quorum.storage import _journal_storage as journal_storage
+from quorum.storage import _segment_writer as segment_writer
+from quorum.storage._disk import RealDisk
+from quorum.storage._journal_storage import PROBE_WRITES, SHORT_ENTRIES, JournalStorage
+from quorum.storage._worker_thread import WorkerThread
+from quorum.testing._storages import entries, write
+from quorumkit import _system as system
 from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 
 MARK = SnapshotMark(2, 1, 10)

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum.core.effects import Persist, Trim
-from quorum.core.messages import Entries, Members, SnapshotMark
-from quorum.storage.record_bodies import (
+from quorum._core.effects import Persist, Trim
+from quorum._core.messages import Entries, Members, SnapshotMark
+from quorum.storage._record_bodies import (
     NAME_BYTES_MAX,
     Opening,
     Write,
@@ -17,7 +17,7 @@ from quorum.storage.record_bodies import (
     pack_write,
     unpack_body,
 )
-from quorum.storage.replay import Outline
+from quorum.storage._replay import Outline
 
 RUN = Entries(8, (3, 3), (5, 5), b"\x00\x01", (b"x", b""))
 MARK = SnapshotMark(7, 2, 99, Members(("a", "b")), 4)

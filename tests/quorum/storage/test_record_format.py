@@ -1,4 +1,4 @@
-"""quorum.storage.record_format: records, and how to tell torn from damaged."""
+"""quorum.storage._record_format: records, and how to tell torn from damaged."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorum.storage.record_format import (
+from quorum.storage._record_format import (
     FRAME_SIZE,
     HEADER_SIZE,
     RECORD_BYTES_MAX,

@@ -1,4 +1,4 @@
-"""quorum.storage.replay, and the journal over it, against a dictionary of entries."""
+"""quorum.storage._replay, and the journal over it, against a dictionary of entries."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from attrs import define, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorum.core.effects import Persist, Trim
-from quorum.core.events import Recovered
-from quorum.core.messages import Entry, SnapshotMark
-from quorum.storage.journal_files import JournalFiles, Layout
-from quorum.storage.replay import Outline, Replay
-from quorum.testing.storages import entries, write
+from quorum._core.effects import Persist, Trim
+from quorum._core.events import Recovered
+from quorum._core.messages import Entry, SnapshotMark
+from quorum.storage._journal_files import JournalFiles, Layout
+from quorum.storage._replay import Outline, Replay
+from quorum.testing._storages import entries, write
 from tests.quorum.storage.faulty_disk import FaultyDisk
 
 PLACE = Path("/journal")

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from quorum.storage.journal_storage import JournalStorage
-from quorum.storage.memory_storage import MemoryStorage
-from quorum.testing import STORAGE_CHECKS, StorageCheck, StorageFactory, storages
+from quorum.storage._journal_storage import JournalStorage
+from quorum.storage._memory_storage import MemoryStorage
+from quorum.testing import STORAGE_CHECKS, StorageCheck, StorageFactory
+from quorum.testing import _storages as storages
 from tests.quorum.storage.faulty_disk import FaultyDisk
 
 MODES: dict[str, dict[str, Any]] = {

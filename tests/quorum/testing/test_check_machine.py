@@ -10,9 +10,9 @@ import pytest
 from attrs import define, field
 
 from quorum import command
+from quorum._objects.commands import encode
 from quorum.errors import MachineFailed
 from quorum.lowlevel import Replicated, StateMachine
-from quorum.objects.commands import encode
 from quorum.testing import check_machine
 
 pytestmark = pytest.mark.long

@@ -10,12 +10,12 @@ import trio
 import trustme
 
 import quorum
+from quorum._cli.app import main
+from quorum._trio.addresses import POLL_SECONDS
 from quorum.backup import restore
 from quorum.batteries import Counter
-from quorum.cli.app import main
 from quorum.lowlevel import Members
-from quorum.net.announcer import Announcer
-from quorum.trio.addresses import POLL_SECONDS
+from quorum.net._announcer import Announcer
 from tests.quorum.trio.site import NAMES, QUICK, Site
 
 
@@ -78,7 +78,7 @@ async def test_a_settled_cluster_stops_polling_quickly(site, monkeypatch):
     await site.found()
     looks = []
     monkeypatch.setattr(Announcer, "follow", lambda *look: looks.append(look))
-    monkeypatch.setattr("quorum.trio.addresses.SETTLED_POLL_SECONDS", inf)
+    monkeypatch.setattr("quorum._trio.addresses.SETTLED_POLL_SECONDS", inf)
     with trio.fail_after(30):
         seen = None
         while seen != len(looks):

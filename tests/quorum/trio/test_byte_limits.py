@@ -10,16 +10,16 @@ import pytest
 import trio
 
 import quorum
+from quorum._config import tuned
+from quorum._machine import sessions
+from quorum._machine.session_requests import close_request, command_request, open_request
+from quorum._machine.state_machine import WithoutResult, snapshot_bytes
 from quorum.batteries import Value
-from quorum.config import tuned
 from quorum.errors import Overloaded
 from quorum.lowlevel import CommandMachine, Sessions
-from quorum.machine import sessions
-from quorum.machine.session_requests import close_request, command_request, open_request
-from quorum.machine.state_machine import WithoutResult, snapshot_bytes
-from quorum.net import client_port
-from quorum.net.framing import MAGIC, PREFIX
-from quorumkit.addresses import parse_address
+from quorum.net import _client_port as client_port
+from quorum.net._framing import MAGIC, PREFIX
+from quorumkit._addresses import parse_address
 from tests.quorum.machine.test_sessions import entries_of
 from tests.quorum.remote.test_client import App, Servers
 

@@ -14,17 +14,17 @@ import trio
 from attrs import define, field
 
 from quorum import CommandFailed, Config, command
+from quorum._config import tuned
+from quorum._core.events import StateAccepted
+from quorum._machine.environment import describe_environment
+from quorum._objects.replicated_object import INLINE_VALUES_MAX
+from quorum._remote.protocol import pack_error
+from quorum._trio.server import loop_of, simulate_crash
 from quorum.batteries import LeaseLost, Leases, Lock, hold
-from quorum.config import tuned
-from quorum.core.events import StateAccepted
 from quorum.errors import StateDiffers
 from quorum.health import check
 from quorum.lowlevel import CommandMachine, Members, Replicated, Sessions, open_replica
-from quorum.machine.environment import describe_environment
-from quorum.objects.replicated_object import INLINE_VALUES_MAX
-from quorum.remote.protocol import pack_error
 from quorum.testing import Cluster
-from quorum.trio.server import loop_of, simulate_crash
 
 TURNS = count()
 
@@ -177,7 +177,7 @@ async def write(cluster, name, seconds):
 @pytest.fixture
 def unrepaired(monkeypatch):
     """Keep an outvoted server as it is, like one that has other code than the leader."""
-    monkeypatch.setattr("quorum.core.extensions.repair.ask_if_due", lambda *_: None)
+    monkeypatch.setattr("quorum._core.extensions.repair.ask_if_due", lambda *_: None)
 
 
 def differences(cluster):
@@ -259,7 +259,7 @@ async def test_an_outvoted_leader_hands_over(autojump_clock):
 
 async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, monkeypatch):
     """It answers no read under its lease, and sends no snapshot."""
-    monkeypatch.setattr("quorum.core.extensions.comparison._hand_over", lambda _: None)
+    monkeypatch.setattr("quorum._core.extensions.comparison._hand_over", lambda _: None)
     async with running(tail_entries=0, read_lease=60.0) as (cluster, leader, (other, wiped)):
         await trio.sleep(1)
         await cluster.servers[leader].read_barrier(lease=True)
@@ -514,7 +514,7 @@ async def test_different_results_are_logged(autojump_clock, caplog, culprit):
 
 async def test_different_results_in_a_batch_are_logged(autojump_clock, caplog, monkeypatch):
     """Under load nearly all commands are in batches."""
-    monkeypatch.setattr("quorum.calls.batches.Batches.is_idle", False)
+    monkeypatch.setattr("quorum._calls.batches.Batches.is_idle", False)
     async with running(names="ab") as (cluster, leader, _):
         await write(cluster, leader, 3)
         for method in (Ledger.add, Ledger.guess):
@@ -536,7 +536,7 @@ async def test_different_interpreters_are_logged_once(autojump_clock, monkeypatc
             f"Python 3.11\ntime zone {names.setdefault(trio.lowlevel.current_task(), len(names))}"
         )
 
-    monkeypatch.setattr("quorum.trio.digest_taker.describe_environment", describe)
+    monkeypatch.setattr("quorum._trio.digest_taker.describe_environment", describe)
     async with running(names="ab"):
         await trio.sleep(20)
     lines = [each.getMessage() for each in caplog.records if each.event == "environment_differs"]
@@ -579,7 +579,7 @@ async def test_a_digest_that_fails_stops_no_server(autojump_clock, caplog):
 async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock, monkeypatch):
     """Here each seems to take 0.1 s, and a difference is still found."""
     ticks, times = count(), {}
-    monkeypatch.setattr("quorum.trio.digest_taker.thread_time", lambda: next(ticks) / 10)
+    monkeypatch.setattr("quorum._trio.digest_taker.thread_time", lambda: next(ticks) / 10)
 
     def state_digest(machine):
         times.setdefault(machine, []).append(trio.current_time())
@@ -600,8 +600,8 @@ async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_cloc
     """They are compared nevertheless."""
     calls = count()
     monkeypatch.setattr(Replicated, "state_digest", lambda _: bytes(0 * next(calls)))
-    monkeypatch.setattr("quorum.trio.digest_taker.REPEAT_SECONDS_MIN", 1000)
-    monkeypatch.setattr("quorum.trio.recorder.Recorder._take_digest", lambda _: None)
+    monkeypatch.setattr("quorum._trio.digest_taker.REPEAT_SECONDS_MIN", 1000)
+    monkeypatch.setattr("quorum._trio.recorder.Recorder._take_digest", lambda _: None)
     async with running(stamp_interval=2.0) as (cluster, leader, _):
         await trio.sleep(70)  # the pauses between these entries double
         assert 3 == next(calls)

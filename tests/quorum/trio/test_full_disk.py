@@ -11,12 +11,12 @@ import pytest
 import trio
 
 from quorum import Config, Unavailable
-from quorum.core.effects import Persist
-from quorum.core.messages import Entries
+from quorum._core.effects import Persist
+from quorum._core.messages import Entries
+from quorum._trio import full_disk
+from quorum._trio.full_disk import POLL_SECONDS, RETRY_SECONDS
 from quorum.errors import DiskFull, Overloaded, SnapshotFailed
 from quorum.lowlevel import CommandMachine, JournalStorage, Members, MemoryNetwork, open_server
-from quorum.trio import full_disk
-from quorum.trio.full_disk import POLL_SECONDS, RETRY_SECONDS
 from tests.quorum.disk_cluster import FileJournal
 from tests.quorum.storage.faulty_disk import FaultyDisk
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from quorum.trio.futures import Waiter
+from quorum._trio.futures import Waiter
 
 
 async def test_a_late_result_does_not_end_the_next_wait_of_its_task(autojump_clock):

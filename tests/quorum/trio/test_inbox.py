@@ -1,12 +1,12 @@
-"""Tests of quorum.trio.inbox: many producers, and one consumer that takes all events."""
+"""Tests of quorum._trio.inbox: many producers, and one consumer that takes all events."""
 
 from __future__ import annotations
 
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from quorum.core.events import EntriesApplied, Persisted
-from quorum.trio.inbox import Inbox
+from quorum._core.events import EntriesApplied, Persisted
+from quorum._trio.inbox import Inbox
 
 
 async def test_take_returns_all_events():

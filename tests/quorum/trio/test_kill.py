@@ -22,7 +22,7 @@ import trio
 from attrs import define, field
 
 from quorum import Config, QuorumError, Server
-from quorum.config import Tuning
+from quorum._config import Tuning
 from quorum.errors import NotLeader, Overloaded, Superseded
 from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_server
 from quorumkit import free_ports

@@ -11,8 +11,8 @@ import trio.testing
 
 from benchmarks.node import Null
 from quorum import Config, Stopped
+from quorum._trio.lease_reads import READS_MAX
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_server
-from quorum.trio.lease_reads import READS_MAX
 
 CONFIG = Config(read_lease=0.1)
 

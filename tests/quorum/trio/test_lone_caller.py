@@ -8,7 +8,7 @@ from trio.testing import assert_checkpoints
 
 from quorum.errors import MachineFailed, NotLeader
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_server
-from quorum.pending.requests import LONE_BATCHES
+from quorum.pending._requests import LONE_BATCHES
 
 
 def single_server(machine):

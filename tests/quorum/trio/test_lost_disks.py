@@ -124,7 +124,7 @@ async def test_the_first_server_asks_the_addresses_that_it_knows():
 
 async def test_the_first_server_waits_for_a_peer_that_does_not_answer(monkeypatch):
     """It bootstraps as soon as the peer's port turns out to be closed."""
-    monkeypatch.setattr("quorum.net.tcp.HANDSHAKE_TIMEOUT", 0.1)
+    monkeypatch.setattr("quorum.net._tcp.HANDSHAKE_TIMEOUT", 0.1)
     (silent,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = f"127.0.0.1:{silent.socket.getsockname()[1]}"
     async with silent, over_tcp("ann", 0, FOUNDER, addresses={"bob": address}) as ann:
@@ -137,7 +137,7 @@ async def test_the_first_server_waits_for_a_peer_that_does_not_answer(monkeypatc
 
 async def test_the_first_server_waits_a_while_for_a_peer_behind_a_broken_proxy(monkeypatch):
     """The proxy closes each connection, which does not tell whether the peer lives."""
-    monkeypatch.setattr("quorum.net.tcp.SEARCH_SECONDS", 2.0)
+    monkeypatch.setattr("quorum.net._tcp.SEARCH_SECONDS", 2.0)
     (proxy,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = f"127.0.0.1:{proxy.socket.getsockname()[1]}"
     async with proxy, over_tcp("ann", 0, FOUNDER, addresses={"bob": address}) as ann:

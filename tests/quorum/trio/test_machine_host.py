@@ -12,11 +12,11 @@ import trio.testing
 from attrs import define, field
 
 from quorum import Config, ConfigError, command
-from quorum.config import tuned
+from quorum._config import tuned
+from quorum._trio import applier
+from quorum._trio.backup_file import open_backup
 from quorum.errors import MachineFailed, Overloaded
 from quorum.lowlevel import MemoryNetwork, MemoryStorage, Sessions, open_server
-from quorum.trio import applier
-from quorum.trio.backup_file import open_backup
 from tests.quorum.conftest import Journal
 from tests.quorum.disk_cluster import SMALL_LOG, FileJournal, start_cluster, until
 

@@ -12,7 +12,9 @@ import trio
 from attrs import define
 
 from quorum import Config, ConfigError, command
-from quorum.config import Tuning
+from quorum._config import Tuning
+from quorum._trio import applier
+from quorum._trio.applier import SLOW_SECONDS
 from quorum.errors import MachineFailed
 from quorum.lowlevel import (
     CommandMachine,
@@ -27,8 +29,6 @@ from quorum.lowlevel import (
     open_server,
 )
 from quorum.testing import open_cluster
-from quorum.trio import applier
-from quorum.trio.applier import SLOW_SECONDS
 from tests.quorum.conftest import Journal
 
 
@@ -208,7 +208,7 @@ class Heavy(CommandMachine):
 
 async def test_a_slow_snapshot_is_named_in_the_log(caplog, monkeypatch, autojump_clock):
     """The log line includes advice."""
-    monkeypatch.setattr("quorum.trio.snapshot_taker.SLOW_SECONDS", 0.1)
+    monkeypatch.setattr("quorum._trio.snapshot_taker.SLOW_SECONDS", 0.1)
     storage, link = MemoryStorage(members=Members(voters=("ann",))), MemoryNetwork().link("ann")
     config = Config(tuning=Tuning(snapshot_entries=1))
     async with open_server("ann", Heavy(), storage=storage, links=link, config=config) as server:

@@ -15,13 +15,13 @@ import trio
 from attrs import define, field
 
 from quorum import Config, command
+from quorum._machine import child_process
+from quorum._machine.child_process import ChildLost, can_fork, chunks_from_child
+from quorum._objects.conversion import Form
+from quorum._objects.object_snapshot import ObjectSnapshots
+from quorum._objects.replicated_object import INLINE_VALUES_MAX
 from quorum.errors import SnapshotFailed
 from quorum.lowlevel import Replicated, open_replica
-from quorum.machine import child_process
-from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
-from quorum.objects.conversion import Form
-from quorum.objects.object_snapshot import ObjectSnapshots
-from quorum.objects.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import open_cluster
 
 SIZE = 2 * INLINE_VALUES_MAX
@@ -60,7 +60,7 @@ def forks(monkeypatch):
         return children[-1]
 
     monkeypatch.setattr(os, "fork", counted)
-    monkeypatch.setattr("quorum.trio.offloader.can_fork", lambda: True)
+    monkeypatch.setattr("quorum._trio.offloader.can_fork", lambda: True)
     return children
 
 
@@ -102,9 +102,9 @@ async def test_a_returning_server_makes_no_write_wait_for_a_running_digest(forks
         del options["check"]
         return open_replica(*arguments, **options)
 
-    monkeypatch.setattr("quorum.testing.cluster.open_replica", open_as_in_production)
+    monkeypatch.setattr("quorum.testing._cluster.open_replica", open_as_in_production)
     monkeypatch.setattr(child_process, "IDLE_POLLS_MAX", 10_000)
-    monkeypatch.setattr("quorum.trio.digest_taker.REST_COSTS", 0)
+    monkeypatch.setattr("quorum._trio.digest_taker.REST_COSTS", 0)
     async with open_cluster(Numbers) as cluster:
         leader = (await cluster.leader()).id
         await cluster.replicas[leader].do(Numbers.add)
@@ -144,7 +144,7 @@ async def test_heartbeats_continue_without_a_fork(monkeypatch):
 @pytest.mark.parametrize("count", [0, 3, 4, 8, 30])
 def test_a_large_set_is_sorted_in_runs(monkeypatch, count):
     """So the event loop runs between them. The order is that of one call of `sorted`."""
-    monkeypatch.setattr("quorum.objects.cattrs_types._RUN_ITEMS", 4)
+    monkeypatch.setattr("quorum._objects.cattrs_types._RUN_ITEMS", 4)
     words = {str(number) for number in range(count)}
     assert sorted(words, key=int) == Form(set[str]).plain(words)
 

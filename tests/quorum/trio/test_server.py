@@ -1,4 +1,4 @@
-"""Tests of quorum.trio.server: what an application may expect of a running server."""
+"""Tests of quorum._trio.server: what an application may expect of a running server."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from attrs import evolve
 from trio.testing import wait_all_tasks_blocked
 
 from quorum import CommandFailed, Config, Indeterminate, Role, Stopped
-from quorum.config import Tuning, tuned
-from quorum.core.effects import Announce
-from quorum.core.events import Recovered
-from quorum.core.messages import AppendEntries
-from quorum.core.raft import Raft
+from quorum._config import Tuning, tuned
+from quorum._core.effects import Announce
+from quorum._core.events import Recovered
+from quorum._core.messages import AppendEntries
+from quorum._core.raft import Raft
+from quorum._trio.loop import Loop
+from quorum._trio.machine_host import MachineHost
 from quorum.errors import (
     ChangeRefused,
     MachineFailed,
@@ -26,9 +28,7 @@ from quorum.errors import (
     Superseded,
 )
 from quorum.lowlevel import Failed, Members, MemoryNetwork, MemoryStorage, open_server
-from quorum.net.memory import MemoryLink
-from quorum.trio.loop import Loop
-from quorum.trio.machine_host import MachineHost
+from quorum.net._memory import MemoryLink
 
 
 async def outcome_of(ask, *arguments):

@@ -9,13 +9,13 @@ from unittest.mock import Mock
 import trio
 
 from quorum import Config
+from quorum._machine.child_process import ChildLost
+from quorum._trio import snapshot_schedule
+from quorum._trio.inbox import Inbox
 from quorum.core import Entry
 from quorum.lowlevel import CommandMachine, Members, MemoryStorage, Sessions
-from quorum.machine.child_process import ChildLost
 from quorum.testing import Cluster
-from quorum.testing.cluster import open_cluster
-from quorum.trio import snapshot_schedule
-from quorum.trio.inbox import Inbox
+from quorum.testing._cluster import open_cluster
 
 CONFIG = Config(heartbeat=1.0, election_timeout=60.0, disk_grace=60.0, campaign_at_start=True)
 

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from quorum import Config, Stopped
-from quorum.config import Tuning, tuned
+from quorum._config import Tuning, tuned
 from quorum.core import Entry
 from quorum.errors import SnapshotFailed, StorageError
 from quorum.lowlevel import (

@@ -104,7 +104,7 @@ async def test_calls_end_at_their_timeout(autojump_clock, sick, seconds):
 
 async def test_calls_behind_a_command_without_a_timeout_end_at_theirs(autojump_clock, monkeypatch):
     """That command keeps the session's window from moving."""
-    monkeypatch.setattr("quorum.replica.replica.WINDOW_MAX", 2)
+    monkeypatch.setattr("quorum._replica.replica.WINDOW_MAX", 2)
 
     async def add(counter, _result=None):
         await counter.do(Counter.add, 1)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from quorum.config import tuned
+from quorum._config import tuned
 from quorum.core import Entry
 from quorum.errors import ChangeRefused, MachineFailed, MachineTooOld
 from quorum.lowlevel import (

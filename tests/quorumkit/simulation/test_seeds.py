@@ -25,8 +25,8 @@ import quorum.testing
 import rumor
 import rumor.testing
 from quorum.batteries import Table
-from quorumkit.simulation.run import objection
-from quorumkit.simulation.seeds import SEED, SimulationFailed
+from quorumkit._simulation.run import objection
+from quorumkit._simulation.seeds import SEED, SimulationFailed
 
 
 @define
@@ -309,7 +309,7 @@ def test_workloads_that_hang_are_reported_with_their_line(simulator):
 
 def test_a_loop_that_never_waits_fails_the_run(simulate, monkeypatch):
     """Virtual time would stand still for ever."""
-    monkeypatch.setattr("quorumkit.simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
+    monkeypatch.setattr("quorumkit._simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
 
     async def spin():
         while True:
@@ -320,7 +320,7 @@ def test_a_loop_that_never_waits_fails_the_run(simulate, monkeypatch):
 
 def test_a_loop_that_swallows_its_cancellation_is_logged(monkeypatch, caplog):
     """Nothing can end it, so the log says why the simulation hangs."""
-    monkeypatch.setattr("quorumkit.simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
+    monkeypatch.setattr("quorumkit._simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
 
     async def spin():
         while "simulate cannot end, because a loop in spin" not in caplog.text:

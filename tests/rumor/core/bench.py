@@ -9,8 +9,8 @@ from collections.abc import Container, Iterable
 from random import Random
 from typing import TypeVar
 
-from rumor.config import Config
-from rumor.core.effects import (
+from rumor._config import Config
+from rumor._core.effects import (
     CollectAnswer,
     Completed,
     Deliver,
@@ -24,8 +24,8 @@ from rumor.core.effects import (
     SendReply,
     SendRequest,
 )
-from rumor.core.events import Event, JoinRequested, Received, SeedResolved
-from rumor.core.messages import (
+from rumor._core.events import Event, JoinRequested, Received, SeedResolved
+from rumor._core.messages import (
     COORDINATE_DIMENSIONS,
     Ack,
     Address,
@@ -40,8 +40,8 @@ from rumor.core.messages import (
     Peer,
     Ping,
 )
-from rumor.core.swim import Swim
-from rumor.wire.codec import Wire, encode
+from rumor._core.swim import Swim
+from rumor.wire._codec import Wire, encode
 
 E = TypeVar("E")
 

@@ -9,10 +9,10 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.config import Config, Tuning
-from rumor.core.anti_entropy import compare, fingerprint, version_of
-from rumor.core.effects import Send, SendReply, SendRequest
-from rumor.core.events import (
+from rumor._config import Config, Tuning
+from rumor._core.anti_entropy import compare, fingerprint, version_of
+from rumor._core.effects import Send, SendReply, SendRequest
+from rumor._core.events import (
     Event,
     JoinRequested,
     ReplyReceived,
@@ -20,8 +20,8 @@ from rumor.core.events import (
     RequestReceived,
     SeedResolved,
 )
-from rumor.core.members import Members
-from rumor.core.messages import (
+from rumor._core.members import Members
+from rumor._core.messages import (
     Ack,
     Compare,
     Digest,
@@ -37,8 +37,8 @@ from rumor.core.messages import (
     StreamPing,
     Version,
 )
-from rumor.core.swim import Swim
-from rumor.wire.codec import encode
+from rumor._core.swim import Swim
+from rumor.wire._codec import encode
 from tests.rumor.core.bench import Bench, address_of, alive, only
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT

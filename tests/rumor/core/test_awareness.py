@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rumor.core.awareness import Awareness
+from rumor._core.awareness import Awareness
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.core.broadcasts import TURNS, Backlog, Priority
+from rumor._core.broadcasts import TURNS, Backlog, Priority
 
 
 def test_an_update_is_drawn_as_often_as_the_limit_says() -> None:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from rumor.config import Config
-from rumor.core.effects import (
+from rumor._config import Config
+from rumor._core.effects import (
     Conflicted,
     Joined,
     Updated,
 )
-from rumor.core.events import AddressChanged
-from rumor.core.members import update_of
-from rumor.core.messages import (
+from rumor._core.events import AddressChanged
+from rumor._core.members import update_of
+from rumor._core.messages import (
     Alive,
     Health,
 )

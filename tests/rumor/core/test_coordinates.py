@@ -10,8 +10,8 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.config import Config, Tuning
-from rumor.core.coordinates import (
+from rumor._config import Config, Tuning
+from rumor._core.coordinates import (
     ERROR_MAX,
     ORIGIN,
     ROUND_TRIP_MAX,
@@ -20,8 +20,8 @@ from rumor.core.coordinates import (
     is_sound,
     raw_distance,
 )
-from rumor.core.effects import Send
-from rumor.core.messages import COORDINATE_DIMENSIONS, Ack, Coordinate, Ping, PingRequest
+from rumor._core.effects import Send
+from rumor._core.messages import COORDINATE_DIMENSIONS, Ack, Coordinate, Ping, PingRequest
 from tests.rumor.core.bench import Bench, address_of, only
 from tests.simulation.gossip.scenarios.coordinates import DRIFT_MAX, NETS, drift, settle
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.core.history import History
-from rumor.core.messages import EventKey, Query
+from rumor._core.history import History
+from rumor._core.messages import EventKey, Query
 
 
 def query(clock: int, origin: str = "a", sequence: int = 0) -> Query:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from rumor.config import Config
-from rumor.core.effects import Failed, Joined, Recovered, Send, SendReply, SendRequest, Suspected
-from rumor.core.events import ReplyReceived, RequestReceived
-from rumor.core.messages import Alive, Compare, Dead, Digest, Health, Push, Suspect
+from rumor._config import Config
+from rumor._core.effects import Failed, Joined, Recovered, Send, SendReply, SendRequest, Suspected
+from rumor._core.events import ReplyReceived, RequestReceived
+from rumor._core.messages import Alive, Compare, Dead, Digest, Health, Push, Suspect
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 CALM = Config(exchange_interval=1e6, reconnect_interval=1e6)

@@ -5,11 +5,17 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from rumor.config import Config, Tuning
-from rumor.core.effects import Completed, Effect, ResolveSeeds, Send, SendReply, SendRequest
-from rumor.core.events import JoinRequested, Received, ReplyReceived, RequestFailed, RequestReceived
-from rumor.core.join import PARALLEL
-from rumor.core.messages import (
+from rumor._config import Config, Tuning
+from rumor._core.effects import Completed, Effect, ResolveSeeds, Send, SendReply, SendRequest
+from rumor._core.events import (
+    JoinRequested,
+    Received,
+    ReplyReceived,
+    RequestFailed,
+    RequestReceived,
+)
+from rumor._core.join import PARALLEL
+from rumor._core.messages import (
     Address,
     Compare,
     Join,

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from rumor.config import Config
-from rumor.core.effects import Deliver, Effect, Send, SendReply, SendRequest
-from rumor.core.events import BroadcastRequested, ReplyReceived, RequestFailed, RequestReceived
-from rumor.core.messages import Ack, Gossip, IHave, Ping, Push, Query, UserEvent
-from rumor.core.state import MEMBERS_MIN
-from rumor.core.suspicion import transmit_limit
+from rumor._config import Config
+from rumor._core.effects import Deliver, Effect, Send, SendReply, SendRequest
+from rumor._core.events import BroadcastRequested, ReplyReceived, RequestFailed, RequestReceived
+from rumor._core.messages import Ack, Gossip, IHave, Ping, Push, Query, UserEvent
+from rumor._core.state import MEMBERS_MIN
+from rumor._core.suspicion import transmit_limit
 from tests.rumor.core.bench import SOMEWHERE, Bench, address_of, gossip_in, only
 
 QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from rumor.config import Config
-from rumor.core.coordinates import ORIGIN
-from rumor.core.effects import Completed, Effect, Left, Send, SendRequest
-from rumor.core.events import ForceLeaveRequested, LeaveRequested, MetaChanged
-from rumor.core.messages import Ack, Dead, Gossip, Health, Leave, Ping, Suspect
+from rumor._config import Config
+from rumor._core.coordinates import ORIGIN
+from rumor._core.effects import Completed, Effect, Left, Send, SendRequest
+from rumor._core.events import ForceLeaveRequested, LeaveRequested, MetaChanged
+from rumor._core.messages import Ack, Dead, Gossip, Health, Leave, Ping, Suspect
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 CALM = Config(exchange_interval=5.0, reconnect_interval=5.0)

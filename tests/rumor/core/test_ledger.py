@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.core import ledger
-from rumor.core.ledger import Ledger, Series
-from rumor.core.messages import EventCount
+from rumor._core import ledger
+from rumor._core.ledger import Ledger, Series
+from rumor._core.messages import EventCount
 
 
 def test_only_missing_events_are_given_up() -> None:

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from rumor.core.members import Members, record_hash, supersedes, update_of
-from rumor.core.messages import Alive, Dead, Health, Leave, Peer, Suspect, Update
+from rumor._core.members import Members, record_hash, supersedes, update_of
+from rumor._core.messages import Alive, Dead, Health, Leave, Peer, Suspect, Update
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 

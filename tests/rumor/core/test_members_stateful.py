@@ -8,8 +8,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from rumor.config import Config
-from rumor.core.effects import (
+from rumor._config import Config
+from rumor._core.effects import (
     Effect,
     Failed,
     Joined,
@@ -19,10 +19,10 @@ from rumor.core.effects import (
     Recovered,
     Suspected,
 )
-from rumor.core.events import Received
-from rumor.core.messages import Alive, Dead, Gossip, Health, Leave, Name, Peer, Suspect, Update
-from rumor.core.swim import Swim
-from rumor.wire.codec import encode
+from rumor._core.events import Received
+from rumor._core.messages import Alive, Dead, Gossip, Health, Leave, Name, Peer, Suspect, Update
+from rumor._core.swim import Swim
+from rumor.wire._codec import encode
 from tests.rumor.core.bench import address_of, notifications
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT

@@ -14,10 +14,10 @@ from math import log10
 import pytest
 from attrs import evolve
 
-from rumor.config import Config
-from rumor.core.effects import Effect, Failed, Joined, Recovered, Send, Suspected
-from rumor.core.messages import Ack, Dead, Gossip, Health, Ping, PingRequest, Suspect
-from rumor.core.suspicion import suspicion_time, timeout, transmit_limit
+from rumor._config import Config
+from rumor._core.effects import Effect, Failed, Joined, Recovered, Send, Suspected
+from rumor._core.messages import Ack, Dead, Gossip, Health, Ping, PingRequest, Suspect
+from rumor._core.suspicion import suspicion_time, timeout, transmit_limit
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 CALM = Config(exchange_interval=1e6, reconnect_interval=1e6)

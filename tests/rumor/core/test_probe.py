@@ -7,11 +7,11 @@ from collections import Counter
 import pytest
 from attrs import evolve
 
-from rumor.config import Config, Tuning
-from rumor.core.coordinates import ORIGIN
-from rumor.core.effects import Effect, Send, SendReply, SendRequest, Suspected
-from rumor.core.events import Received, ReplyReceived, RequestFailed, RequestReceived
-from rumor.core.messages import (
+from rumor._config import Config, Tuning
+from rumor._core.coordinates import ORIGIN
+from rumor._core.effects import Effect, Send, SendReply, SendRequest, Suspected
+from rumor._core.events import Received, ReplyReceived, RequestFailed, RequestReceived
+from rumor._core.messages import (
     Ack,
     Gossip,
     Leave,

@@ -11,8 +11,8 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config, Tuning
-from rumor.core.effects import (
+from rumor._config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config, Tuning
+from rumor._core.effects import (
     CollectAnswer,
     Completed,
     Deliver,
@@ -21,7 +21,7 @@ from rumor.core.effects import (
     SendReply,
     SendRequest,
 )
-from rumor.core.events import (
+from rumor._core.events import (
     BroadcastRequested,
     LeaveRequested,
     QueryAnswered,
@@ -31,7 +31,7 @@ from rumor.core.events import (
     ReplyReceived,
     RequestReceived,
 )
-from rumor.core.messages import (
+from rumor._core.messages import (
     ANSWER_BYTES_MAX,
     NAME_BYTES_MAX,
     QUERY_BYTES_MAX,
@@ -43,13 +43,13 @@ from rumor.core.messages import (
     QueryRelay,
     Suspect,
 )
-from rumor.core.queries import query_time
-from rumor.core.state import LEAP_MAX
-from rumor.core.swim import Swim
-from rumor.errors import ProtocolError
-from rumor.wire.codec import encode
-from rumor.wire.fields import NATURAL_MAX, check_query
-from rumor.wire.sealing import OVERHEAD_BYTES
+from rumor._core.queries import query_time
+from rumor._core.state import LEAP_MAX
+from rumor._core.swim import Swim
+from rumor._errors import ProtocolError
+from rumor.wire._codec import encode
+from rumor.wire._fields import NATURAL_MAX, check_query
+from rumor.wire._sealing import OVERHEAD_BYTES
 from tests.rumor.core.bench import Bench, address_of, gossip_in, only
 
 QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6, probe_interval=1e6, probe_timeout=1e5)

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from rumor.config import Config
-from rumor.core.effects import (
+from rumor._config import Config
+from rumor._core.effects import (
     Effect,
     Failed,
     Left,
@@ -20,8 +20,8 @@ from rumor.core.effects import (
     Suspected,
     Unreachable,
 )
-from rumor.core.events import ReplyReceived, RequestReceived
-from rumor.core.messages import (
+from rumor._core.events import ReplyReceived, RequestReceived
+from rumor._core.messages import (
     Ack,
     Alive,
     Leave,
@@ -30,9 +30,9 @@ from rumor.core.messages import (
     StreamAck,
     StreamPing,
 )
-from rumor.core.reachability import INDIRECT_MIN, RECENT_PROBES
-from rumor.core.self_check import SIGNS_MIN
-from rumor.core.state import Fault
+from rumor._core.reachability import INDIRECT_MIN, RECENT_PROBES
+from rumor._core.self_check import SIGNS_MIN
+from rumor._core.state import Fault
 from tests.rumor.core.bench import SOMEWHERE, Bench, address_of, notifications, only
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.world import World

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rumor.config import RECORDS_BYTES_CEILING
-from rumor.core.record_set import RecordChange, RecordDelta, RecordSet
+from rumor._config import RECORDS_BYTES_CEILING
+from rumor._core.record_set import RecordChange, RecordDelta, RecordSet
 
 CHANGES = [
     RecordChange("a", 0, version, key, value)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from rumor.core.effects import RecordChanged, SendRequest
-from rumor.core.events import PublishRequested, ReplyReceived, RequestReceived
-from rumor.core.messages import Alive, Digest, Ping, Push, RecordGossip
-from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
+from rumor._core.effects import RecordChanged, SendRequest
+from rumor._core.events import PublishRequested, ReplyReceived, RequestReceived
+from rumor._core.messages import Alive, Digest, Ping, Push, RecordGossip
+from rumor._core.record_set import RecordChange, RecordDelta, RecordVersion
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, only
 
 SET, DELETE = RecordChange("a", 0, 1, "key", b"v"), RecordChange("a", 0, 2, "key", None)

@@ -7,7 +7,7 @@ from math import inf
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.core.schedule import Schedule
+from rumor._core.schedule import Schedule
 
 
 def test_nothing_scheduled_is_never_due() -> None:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from rumor.config import Config
-from rumor.core.effects import Send, SendRequest, Unreachable
-from rumor.core.events import RequestReceived
-from rumor.core.messages import Push, StreamFailed
-from rumor.core.self_check import SIGNS_MIN, note_sign
-from rumor.core.state import Fault
+from rumor._config import Config
+from rumor._core.effects import Send, SendRequest, Unreachable
+from rumor._core.events import RequestReceived
+from rumor._core.messages import Push, StreamFailed
+from rumor._core.self_check import SIGNS_MIN, note_sign
+from rumor._core.state import Fault
 from tests.rumor.core.bench import Bench, notifications, only
 
 

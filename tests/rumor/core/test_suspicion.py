@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rumor.core.suspicion import (
+from rumor._core.suspicion import (
     Suspicion,
     exchange_scale,
     suspicion_time,

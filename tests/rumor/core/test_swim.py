@@ -10,9 +10,9 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.config import Config
-from rumor.core.effects import Effect, SendRequest
-from rumor.core.events import (
+from rumor._config import Config
+from rumor._core.effects import Effect, SendRequest
+from rumor._core.events import (
     BroadcastRequested,
     Event,
     JoinRequested,
@@ -26,7 +26,7 @@ from rumor.core.events import (
     RequestFailed,
     RequestReceived,
 )
-from rumor.core.messages import (
+from rumor._core.messages import (
     META_BYTES_MAX,
     Ack,
     Alive,
@@ -51,9 +51,9 @@ from rumor.core.messages import (
     UserEvent,
     Version,
 )
-from rumor.core.swim import Statistics, Swim
-from rumor.wire.codec import encode
-from rumor.wire.fields import NATURAL_MAX
+from rumor._core.swim import Statistics, Swim
+from rumor.wire._codec import encode
+from rumor.wire._fields import NATURAL_MAX
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in
 
 

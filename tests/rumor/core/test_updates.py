@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from rumor.config import Config, Tuning
-from rumor.core.broadcasts import Priority
-from rumor.core.effects import (
+from rumor._config import Config, Tuning
+from rumor._core.broadcasts import Priority
+from rumor._core.effects import (
     Failed,
     Joined,
     Left,
@@ -18,8 +18,8 @@ from rumor.core.effects import (
     Suspected,
     Updated,
 )
-from rumor.core.events import MetaChanged, Received, RequestReceived
-from rumor.core.messages import (
+from rumor._core.events import MetaChanged, Received, RequestReceived
+from rumor._core.messages import (
     Alive,
     Dead,
     Gossip,
@@ -32,7 +32,7 @@ from rumor.core.messages import (
     Update,
     UserEvent,
 )
-from rumor.wire.fields import NATURAL_MAX
+from rumor.wire._fields import NATURAL_MAX
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT

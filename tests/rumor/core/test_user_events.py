@@ -7,12 +7,12 @@ from collections.abc import Iterable
 import pytest
 from attrs import evolve
 
-from rumor.config import Config
-from rumor.core.anti_entropy import fingerprint
-from rumor.core.effects import Completed, Deliver, Effect, EventsLost, Send, SendReply, SendRequest
-from rumor.core.events import BroadcastRequested, ReplyReceived, RequestReceived
-from rumor.core.ledger import AHEAD_MAX
-from rumor.core.messages import (
+from rumor._config import Config
+from rumor._core.anti_entropy import fingerprint
+from rumor._core.effects import Completed, Deliver, Effect, EventsLost, Send, SendReply, SendRequest
+from rumor._core.events import BroadcastRequested, ReplyReceived, RequestReceived
+from rumor._core.ledger import AHEAD_MAX
+from rumor._core.messages import (
     Alive,
     Compare,
     Dead,
@@ -26,10 +26,10 @@ from rumor.core.messages import (
     Update,
     UserEvent,
 )
-from rumor.core.state import LEAP_MAX
-from rumor.core.suspicion import transmit_limit
-from rumor.core.user_events import GAP_PERIODS
-from rumor.wire.codec import encode
+from rumor._core.state import LEAP_MAX
+from rumor._core.suspicion import transmit_limit
+from rumor._core.user_events import GAP_PERIODS
+from rumor.wire._codec import encode
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, only
 
 QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6, probe_interval=1e6, probe_timeout=1e5)

@@ -34,12 +34,12 @@ from rumor import (
     Updated,
     open_agent,
 )
-from rumor.config import Tuning
-from rumor.core.messages import Gossip, Leave, Suspect
-from rumor.trio.memory import MemoryNetwork
-from rumor.trio.ports import OpenPort, open_sockets
-from rumor.trio.subscription import Subscription
-from rumor.wire.codec import MAGIC, Wire, encode
+from rumor._config import Tuning
+from rumor._core.messages import Gossip, Leave, Suspect
+from rumor._trio.memory import MemoryNetwork
+from rumor._trio.ports import OpenPort, open_sockets
+from rumor._trio.subscription import Subscription
+from rumor.wire._codec import MAGIC, Wire, encode
 
 FAST = Config.local()
 

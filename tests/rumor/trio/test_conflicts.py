@@ -24,8 +24,8 @@ from rumor import (
     Suspected,
     open_agent,
 )
-from rumor.core.messages import Address
-from rumor.trio.memory import MemoryNetwork
+from rumor._core.messages import Address
+from rumor._trio.memory import MemoryNetwork
 
 pytestmark = pytest.mark.long
 

@@ -12,10 +12,10 @@ import trio
 import trio.testing
 
 from rumor import Agent, Config, Health, JoinFailed, Keyring, open_agent
-from rumor.core.messages import Address, Gossip, Leave
-from rumor.trio.memory import MemoryNetwork, MemoryPort
-from rumor.trio.ports import OpenPort, open_sockets
-from rumor.wire.codec import MAGIC, Wire, encode
+from rumor._core.messages import Address, Gossip, Leave
+from rumor._trio.memory import MemoryNetwork, MemoryPort
+from rumor._trio.ports import OpenPort, open_sockets
+from rumor.wire._codec import MAGIC, Wire, encode
 
 FAST = Config.local()
 OLD, NEW = b"o" * 32, b"n" * 32

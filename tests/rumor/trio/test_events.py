@@ -19,8 +19,8 @@ from rumor import (
     UserEvent,
     open_agent,
 )
-from rumor.config import Tuning
-from rumor.trio.memory import MemoryNetwork
+from rumor._config import Tuning
+from rumor._trio.memory import MemoryNetwork
 
 
 async def read(events: Subscription, seconds: float) -> list[tuple[str, bytes]]:

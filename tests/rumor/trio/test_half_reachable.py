@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from rumor import Config, JoinFailed, Reachable, Unreachable, open_agent
-from rumor.core.self_check import CALM_INTERVALS
-from rumor.core.state import Fault
+from rumor._core.self_check import CALM_INTERVALS
+from rumor._core.state import Fault
+from rumor._trio.memory import MemoryPort
 from rumor.testing import MemoryNetwork
-from rumor.trio.memory import MemoryPort
 from tests.rumor.trio.watched import Watched, open_cluster
 
 VICTIM = ("10.0.0.5", 7946)

@@ -24,11 +24,11 @@ from rumor import (
     UserEvent,
     open_agent,
 )
-from rumor.core.messages import Query
-from rumor.keyring import KEYS_MAX
-from rumor.trio.keys import ERROR_BYTES_MAX, KEYS_QUERY, ClusterKeys, Held, parse_answer
-from rumor.trio.memory import MemoryNetwork
-from rumor.trio.ports import OpenPort, open_sockets
+from rumor._core.messages import Query
+from rumor._keyring import KEYS_MAX
+from rumor._trio.keys import ERROR_BYTES_MAX, KEYS_QUERY, ClusterKeys, Held, parse_answer
+from rumor._trio.memory import MemoryNetwork
+from rumor._trio.ports import OpenPort, open_sockets
 
 Clock = trio.testing.MockClock
 OLD, NEW = b"o" * 32, b"n" * 32

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from rumor import Config, EventsLost, Failed, Left, Overloaded, UserEvent
-from rumor.core import ledger
+from rumor._core import ledger
 from tests.rumor.trio.watched import Watched, open_cluster
 
 SMALL = Config(events_max=16)
@@ -125,7 +125,7 @@ async def test_lost_datagrams_alone_lose_no_event(autojump_clock):
 async def test_a_full_ledger_keeps_the_latest_senders(autojump_clock, monkeypatch):
     """Senders come and go, some send before they join, and the first one sends again at the end."""
     monkeypatch.setattr(ledger, "SERIES_MAX", 4)
-    monkeypatch.setattr("rumor.core.user_events.SERIES_MAX", 4)
+    monkeypatch.setattr("rumor._core.user_events.SERIES_MAX", 4)
     async with open_cluster() as cluster:
         ann, bob = await cluster.boot(2)
         await send(ann, 2)

@@ -12,11 +12,11 @@ import pytest
 import trio
 
 from rumor import Config, Failed, Health, Suspected, open_agent
-from rumor.config import Tuning
-from rumor.core.messages import Address, Message, Ping, PingRequest
-from rumor.errors import ForeignCluster
-from rumor.trio.ports import SocketPort, open_sockets
-from rumor.wire.codec import Wire
+from rumor._config import Tuning
+from rumor._core.messages import Address, Message, Ping, PingRequest
+from rumor._errors import ForeignCluster
+from rumor._trio.ports import SocketPort, open_sockets
+from rumor.wire._codec import Wire
 
 SETTINGS = {
     "probe_interval": 2.0,
@@ -28,7 +28,7 @@ SLEEPER = """
 import sys
 import trio
 from rumor import Config, Failed, Suspected, open_agent
-from rumor.config import Tuning
+from rumor._config import Tuning
 
 async def main():
     config = Config(**{settings}, tuning=Tuning(stream_probe=False))

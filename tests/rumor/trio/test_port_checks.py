@@ -6,9 +6,10 @@ from random import Random
 
 import pytest
 
-from rumor.testing import PORT_CHECKS, MemoryNetwork, port_checks
-from rumor.trio.memory import MemoryPort
-from rumor.trio.ports import open_sockets
+from rumor._trio.memory import MemoryPort
+from rumor._trio.ports import open_sockets
+from rumor.testing import PORT_CHECKS, MemoryNetwork
+from rumor.testing import _port_checks as port_checks
 
 
 @pytest.mark.parametrize("check", PORT_CHECKS, ids=lambda check: check.__name__)
@@ -44,6 +45,6 @@ class WithoutStreams(MemoryPort):
 )
 async def test_a_poor_port_does_not_pass(kind, check, monkeypatch, autojump_clock):
     """Members would be reported as failed, or would never meet."""
-    monkeypatch.setattr("rumor.trio.memory.MemoryPort", kind)
+    monkeypatch.setattr("rumor._trio.memory.MemoryPort", kind)
     with pytest.RaisesGroup(AssertionError, flatten_subgroups=True, allow_unwrapped=True):
         await check(MemoryNetwork().open_port)

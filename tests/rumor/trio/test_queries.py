@@ -20,9 +20,9 @@ from rumor import (
     Question,
     open_agent,
 )
-from rumor.config import Tuning
-from rumor.trio.memory import MemoryNetwork
-from rumor.trio.ports import OpenPort, open_sockets
+from rumor._config import Tuning
+from rumor._trio.memory import MemoryNetwork
+from rumor._trio.ports import OpenPort, open_sockets
 
 Clock = trio.testing.MockClock
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from rumor import RecordChanged, RecordsTooLarge, open_agent
-from rumor.config import RECORDS_BYTES_MAX
+from rumor._config import RECORDS_BYTES_MAX
 from rumor.testing import MemoryNetwork
 
 

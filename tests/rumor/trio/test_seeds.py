@@ -14,9 +14,9 @@ import trio
 import trio.testing
 
 from rumor import Address, Agent, Config, ConfigError, JoinFailed, open_agent
-from rumor.seeds import resolve
-from rumor.trio.memory import MemoryNetwork
-from rumor.trio.seed_list import SeedList
+from rumor._seeds import resolve
+from rumor._trio.memory import MemoryNetwork
+from rumor._trio.seed_list import SeedList
 
 Clock = trio.testing.MockClock
 FAST = Config.local()

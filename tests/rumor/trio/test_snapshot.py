@@ -24,9 +24,9 @@ from rumor import (
     UserEvent,
     open_agent,
 )
-from rumor.snapshot import SnapshotFile, read
-from rumor.trio.memory import MemoryNetwork
-from rumor.trio.ports import open_sockets
+from rumor._snapshot import SnapshotFile, read
+from rumor._trio.memory import MemoryNetwork
+from rumor._trio.ports import open_sockets
 
 Clock = trio.testing.MockClock
 FAST = Config.local()
@@ -280,7 +280,7 @@ async def test_a_disk_that_fails_is_logged_once_and_costs_the_snapshot_only(
 
     async with nodes.run("n0") as n0, nodes.run("n1", seeds=True):
         with caplog.at_level(logging.WARNING), monkeypatch.context() as patch:
-            patch.setattr("rumor.snapshot._write_all", fail)
+            patch.setattr("rumor._snapshot._write_all", fail)
             for number in range(4):
                 await n0.set_meta({"k": str(number)})
                 await trio.sleep(0.4)

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rumor.core.messages import (
+from rumor._core.messages import (
     ANSWER_BYTES_MAX,
     COORDINATE_DIMENSIONS,
     EVENT_NAME_BYTES_MAX,
@@ -51,10 +51,10 @@ from rumor.core.messages import (
     UserEvent,
     Version,
 )
-from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
-from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
-from rumor.wire.codec import LENGTH_BYTES, OFFER, Wire, decode_meta, encode, encode_meta, label
-from rumor.wire.fields import NATURAL_MAX
+from rumor._core.record_set import RecordChange, RecordDelta, RecordVersion
+from rumor._errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
+from rumor.wire._codec import LENGTH_BYTES, OFFER, Wire, decode_meta, encode, encode_meta, label
+from rumor.wire._fields import NATURAL_MAX
 
 WIRE = Wire("c", "me")
 HEAD = b"\x04" + label("c", "me")

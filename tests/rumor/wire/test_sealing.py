@@ -10,11 +10,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from rumor.core.messages import Address
-from rumor.errors import NotAuthentic, ProtocolError, Replayed
-from rumor.keyring import NONCE_BYTES, Keyring
-from rumor.wire import sealing as guard_module
-from rumor.wire.sealing import FRAME_OVERHEAD_BYTES, OVERHEAD_BYTES, WINDOW, Sealer, Window
+from rumor._core.messages import Address
+from rumor._errors import NotAuthentic, ProtocolError, Replayed
+from rumor._keyring import NONCE_BYTES, Keyring
+from rumor.wire import _sealing as guard_module
+from rumor.wire._sealing import FRAME_OVERHEAD_BYTES, OVERHEAD_BYTES, WINDOW, Sealer, Window
 
 KEY = b"k" * 32
 A, B, C = (("10.0.0.1", 1), ("10.0.0.2", 2), ("10.0.0.3", 3))

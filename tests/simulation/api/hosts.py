@@ -12,7 +12,7 @@ from typing import Any
 import trio
 
 from quorum import Config, QuorumError, Replica
-from quorum.core.effects import Persist
+from quorum._core.effects import Persist
 from quorum.health import check
 from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica
 from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut

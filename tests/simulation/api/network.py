@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import trio
 
-from quorum.net.framing import MAGIC
+from quorum.net._framing import MAGIC
 
 HERE: ContextVar[str] = ContextVar("host")
 """The name of the machine on which the current task runs."""

@@ -21,13 +21,13 @@ from attrs import define, field, frozen
 from trio.testing import MockClock
 
 from quorum import QuorumError, command
-from quorum.core.events import StateAccepted
+from quorum._core.events import StateAccepted
+from quorum._trio.server import simulate_crash
 from quorum.errors import StateDiffers
 from quorum.health import check
 from quorum.lowlevel import Members, open_replica
 from quorum.testing import Cluster
-from quorum.trio.server import simulate_crash
-from quorumkit.simulation.scheduling import seeded, without_threads
+from quorumkit._simulation.scheduling import seeded, without_threads
 
 KINDS = ("blind", "waits", "kills", "rolls back", "loses a server", "five", "large", "harmless")
 """Only "waits" and "harmless" wait for readiness. They roll back if it does not come."""
@@ -178,8 +178,8 @@ def run(seed: int) -> Outcome:
         seeded(seed),
         without_threads(),  # the simulated clock would run on while a thread restores a snapshot
         # A large state is compared every 2**6 seconds, and a small one every second.
-        patch("quorum.trio.digest_taker.log2", lambda _: 6 if kind == "large" else 0),
-        patch("quorum.trio.digest_taker.thread_time", lambda: 0.0),
+        patch("quorum._trio.digest_taker.log2", lambda _: 6 if kind == "large" else 0),
+        patch("quorum._trio.digest_taker.thread_time", lambda: 0.0),
     ):
         return trio.run(_run, kind, seed, clock=MockClock(autojump_threshold=0))
 

@@ -14,8 +14,8 @@ from unittest.mock import patch
 import trio
 from attrs import asdict, define, field, frozen
 
-from quorumkit.errors import first_error
-from quorumkit.simulation.scheduling import seeded, without_threads
+from quorumkit._errors import first_error
+from quorumkit._simulation.scheduling import seeded, without_threads
 from tests.simulation.api import procedures
 from tests.simulation.api.application import NEW, OLD, Release
 from tests.simulation.api.checks import require
@@ -133,8 +133,8 @@ def _reproducible(seed: int, random: Random) -> Iterator[None]:
     with (
         seeded(seed),
         without_threads(),
-        patch("quorum.remote.client.Random", lambda: random),
-        patch.multiple("quorum.trio.digest_taker", thread_time=float, perf_counter=float),
+        patch("quorum._remote.client.Random", lambda: random),
+        patch.multiple("quorum._trio.digest_taker", thread_time=float, perf_counter=float),
     ):
         yield
 

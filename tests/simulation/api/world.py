@@ -12,7 +12,7 @@ from random import Random
 import trio
 
 from quorum import Client, Config, connect
-from quorum.config import tuned
+from quorum._config import tuned
 from tests.simulation.api.checks import Holders, Items, Keys, Orders, require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, TIMEOUT, Host
 from tests.simulation.api.network import HERE, Network

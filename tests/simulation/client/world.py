@@ -16,19 +16,19 @@ from typing import Any
 
 import cbor2
 
-from quorum.core.messages import Members
+from quorum._core.messages import Members
+from quorum._machine.session_requests import Request, open_request, parse
+from quorum._remote import protocol
+from quorum._remote.core.choice import Dial
+from quorum._remote.core.client import ClientCore
+from quorum._remote.core.cluster import KnownCluster, View
+from quorum._remote.core.connection import ClientConnection
+from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
+from quorum._remote.drivers.base import ClientDriver
 from quorum.errors import SessionExpired, Unavailable
-from quorum.machine.session_requests import Request, open_request, parse
-from quorum.net.connection import KEEPALIVE
-from quorum.net.framing import MAGIC, PREFIX, FrameReader
-from quorum.remote import protocol
-from quorum.remote.core.choice import Dial
-from quorum.remote.core.client import ClientCore
-from quorum.remote.core.cluster import KnownCluster, View
-from quorum.remote.core.connection import ClientConnection
-from quorum.remote.core.requests import READ, WATCH, WRITE, RemoteCall
-from quorum.remote.drivers.base import ClientDriver
-from quorumkit.dialler import DialError
+from quorum.net._connection import KEEPALIVE
+from quorum.net._framing import MAGIC, PREFIX, FrameReader
+from quorumkit._dialler import DialError
 from tests.simulation.raft.world.invariants import Violation
 
 NAMES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")

@@ -24,12 +24,12 @@ from collections.abc import Callable, Mapping
 from math import inf
 from random import Random
 
-from rumor.config import Config
-from rumor.core.effects import Notification
-from rumor.core.members import LIVE
-from rumor.core.messages import Gossip, Health, Name, Peer
-from rumor.core.suspicion import suspicion_time
-from rumor.wire.codec import Wire, encode
+from rumor._config import Config
+from rumor._core.effects import Notification
+from rumor._core.members import LIVE
+from rumor._core.messages import Gossip, Health, Name, Peer
+from rumor._core.suspicion import suspicion_time
+from rumor.wire._codec import Wire, encode
 from tests.simulation.gossip.faults import ISOLATION_MAX, TOMBSTONE, Faults, draw_config
 from tests.simulation.gossip.host import Host, Mode
 from tests.simulation.gossip.invariants import Violation

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from rumor.core.effects import Send
-from rumor.core.messages import Gossip, GossipItem, Message, Name
-from rumor.wire.codec import Wire, encode
+from rumor._core.effects import Send
+from rumor._core.messages import Gossip, GossipItem, Message, Name
+from rumor.wire._codec import Wire, encode
 
 ITEMS_MAX = 16_384
 """Size of the encode and decode caches, in items."""

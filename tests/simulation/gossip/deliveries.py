@@ -14,7 +14,7 @@ from math import inf
 
 from attrs import define, field
 
-from rumor.core.messages import EventKey, Name, Query, UserEvent
+from rumor._core.messages import EventKey, Name, Query, UserEvent
 from tests.simulation.gossip.invariants import Violation
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from attrs import define, field
 
-from rumor.core.messages import Address
+from rumor._core.messages import Address
 
 
 @define

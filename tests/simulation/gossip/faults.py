@@ -13,7 +13,7 @@ from random import Random
 
 from attrs import frozen
 
-from rumor.config import DATAGRAM_BYTES_MIN, Config, Tuning
+from rumor._config import DATAGRAM_BYTES_MIN, Config, Tuning
 from tests.simulation.gossip.network import Network
 
 TIMED = (

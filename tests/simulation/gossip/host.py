@@ -10,9 +10,9 @@ from typing import Any
 
 from attrs import define, field
 
-from rumor.core.events import Event
-from rumor.core.messages import Address, Name
-from rumor.core.swim import Swim
+from rumor._core.events import Event
+from rumor._core.messages import Address, Name
+from rumor._core.swim import Swim
 
 
 class Mode(Enum):

@@ -15,7 +15,7 @@ A violation is reported under one of these names:
 ``Refutation``    a member is reported as failed only after it was suspected for the shortest
                   suspicion time; so it has had the time to refute.
 ``Walk``          the notifications about one member are a walk on the diagram of
-                  :mod:`rumor.core.effects`, and ends where the list stands.
+                  :mod:`rumor._core.effects`, and ends where the list stands.
 ``Bounds``        lists, backlogs and datagrams stay within their limits.
 ``Storm``         the members send a bounded number of datagrams in a period.
 ``Deadline``      no member wants to be stepped for ever without time passing.
@@ -35,8 +35,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from attrs import define, field
 
-from rumor.config import Config
-from rumor.core.effects import (
+from rumor._config import Config
+from rumor._core.effects import (
     CollectAnswer,
     Completed,
     Conflicted,
@@ -61,9 +61,9 @@ from rumor.core.effects import (
     Unreachable,
     Updated,
 )
-from rumor.core.events import Event, Received, ReplyReceived, RequestReceived
-from rumor.core.messages import Address, Dead, Health, Incarnation, Join, Name, Peer, Push, Suspect
-from rumor.core.swim import Statistics
+from rumor._core.events import Event, Received, ReplyReceived, RequestReceived
+from rumor._core.messages import Address, Dead, Health, Incarnation, Join, Name, Peer, Push, Suspect
+from rumor._core.swim import Statistics
 from tests.simulation.gossip.host import Host
 
 KEEPS_INCARNATION = {

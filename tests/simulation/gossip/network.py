@@ -11,7 +11,7 @@ from random import Random
 
 from attrs import define, field
 
-from rumor.core.messages import Name
+from rumor._core.messages import Name
 
 
 @define

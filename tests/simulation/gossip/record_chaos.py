@@ -7,8 +7,8 @@
 
 from __future__ import annotations
 
-from rumor.core.events import PublishRequested
-from rumor.core.record_set import WINDOW
+from rumor._core.events import PublishRequested
+from rumor._core.record_set import WINDOW
 from tests.simulation.gossip.chaos import Chaos
 from tests.simulation.gossip.record_invariants import RecordInvariants
 from tests.simulation.gossip.report import Report

@@ -15,11 +15,11 @@ from typing import TypeAlias
 
 from attrs import define, field
 
-from rumor.core.effects import Effect, RecordChanged
-from rumor.core.events import Event, LeaveRequested, PublishRequested
-from rumor.core.record_set import WINDOW, RecordSet
-from rumor.core.records import FLOORS_MAX
-from rumor.core.state import State, is_live
+from rumor._core.effects import Effect, RecordChanged
+from rumor._core.events import Event, LeaveRequested, PublishRequested
+from rumor._core.record_set import WINDOW, RecordSet
+from rumor._core.records import FLOORS_MAX
+from rumor._core.state import State, is_live
 from tests.simulation.gossip.invariants import Violation
 
 Process: TypeAlias = tuple[str, int]

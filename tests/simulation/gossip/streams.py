@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from rumor.core.events import Event, ReplyReceived, RequestFailed, RequestReceived
-from rumor.core.messages import Name
-from rumor.trio.stream_transport import DIAL_FRACTION
-from rumor.wire.codec import LENGTH_BYTES
+from rumor._core.events import Event, ReplyReceived, RequestFailed, RequestReceived
+from rumor._core.messages import Name
+from rumor._trio.stream_transport import DIAL_FRACTION
+from rumor.wire._codec import LENGTH_BYTES
 from tests.simulation.gossip.host import Host
 
 if TYPE_CHECKING:

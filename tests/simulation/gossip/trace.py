@@ -7,7 +7,7 @@ from typing import Any
 
 from attrs import define, field
 
-from rumor.core.messages import Name
+from rumor._core.messages import Name
 
 
 def _hasher() -> Any:

@@ -1,7 +1,7 @@
 """The simulated world: a queue of actions in virtual time, and members that live in it.
 
 All random choices come from one generator and all timed actions from one queue, so a seed decides
-the whole run. The members are real cores (:class:`rumor.core.swim.Swim`) and use the real wire
+the whole run. The members are real cores (:class:`rumor._core.swim.Swim`) and use the real wire
 format. The world is their driver: it carries out their effects. Its processes can stop, starve,
 crash and restart, and its network loses datagrams.
 
@@ -21,8 +21,8 @@ from math import inf
 from random import Random
 from typing import Any
 
-from rumor.config import Config
-from rumor.core.effects import (
+from rumor._config import Config
+from rumor._core.effects import (
     CollectAnswer,
     Completed,
     Deliver,
@@ -36,7 +36,7 @@ from rumor.core.effects import (
     SendReply,
     SendRequest,
 )
-from rumor.core.events import (
+from rumor._core.events import (
     BroadcastRequested,
     Event,
     JoinRequested,
@@ -46,12 +46,12 @@ from rumor.core.events import (
     RequestReceived,
     SeedResolved,
 )
-from rumor.core.members import record_hash
-from rumor.core.messages import Address, Name, Peer
-from rumor.core.state import State
-from rumor.core.swim import Swim
-from rumor.errors import ProtocolError
-from rumor.seeds import seed_checksum
+from rumor._core.members import record_hash
+from rumor._core.messages import Address, Name, Peer
+from rumor._core.state import State
+from rumor._core.swim import Swim
+from rumor._errors import ProtocolError
+from rumor._seeds import seed_checksum
 from tests.simulation.gossip.codec import Codec, read_by
 from tests.simulation.gossip.deliveries import Deliveries
 from tests.simulation.gossip.dns import Dns

@@ -17,8 +17,8 @@ from attrs import evolve, frozen
 
 import rumor
 from catalog import AgentConfig, Unavailable, connect
-from catalog.config.autopilot import AutopilotConfig
-from quorum.config import Config, tuned
+from catalog._config.autopilot import AutopilotConfig
+from quorum._config import Config, tuned
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE
 from tests.simulation.platform.application import Release

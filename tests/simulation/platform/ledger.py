@@ -10,7 +10,7 @@ from typing import Any
 from attrs import Factory, define
 
 from catalog import Indeterminate, Unavailable
-from quorum.objects.commands import NotUpgraded
+from quorum._objects.commands import NotUpgraded
 from tests.simulation.api.checks import require
 from tests.simulation.platform.application import PORT, Release
 

@@ -6,9 +6,9 @@ import trio
 from attrs import evolve
 
 from catalog.operator import Operator
-from quorum.cli import recover
+from quorum._cli import recover
 from quorum.lowlevel import Members
-from quorum.storage.disk import RealDisk
+from quorum.storage._disk import RealDisk
 from tests.simulation.api.checks import require
 from tests.simulation.platform.deployment import Deployment
 from tests.simulation.platform.ledger import RECOVERY_INDEXES, Caller

@@ -13,7 +13,7 @@ from functools import partial
 
 from attrs import define, evolve, field
 
-from quorum.core.events import (
+from quorum._core.events import (
     Event,
     MembersProposed,
     Proposed,
@@ -21,7 +21,7 @@ from quorum.core.events import (
     Tag,
     TransferRequested,
 )
-from quorum.core.messages import Members, NodeId
+from quorum._core.messages import Members, NodeId
 from tests.simulation.raft.crashes import Crash, Rig
 from tests.simulation.raft.world.invariants import Violation
 

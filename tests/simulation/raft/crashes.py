@@ -19,8 +19,8 @@ from typing import Any, TypeAlias
 
 from attrs import Factory, define, evolve, field, frozen
 
-from quorum.config import Config, Tuning
-from quorum.core.effects import (
+from quorum._config import Config, Tuning
+from quorum._core.effects import (
     Admit,
     Answer,
     Apply,
@@ -33,7 +33,7 @@ from quorum.core.effects import (
     Snapshot,
     Trim,
 )
-from quorum.core.events import (
+from quorum._core.events import (
     Compacted,
     EntriesApplied,
     Event,
@@ -43,9 +43,9 @@ from quorum.core.events import (
     SnapshotSent,
     Tag,
 )
-from quorum.core.messages import Entries, Index, InstallSnapshot, Kind, Members, NodeId, Term
-from quorum.core.raft import Raft
-from quorum.machine.state_machine import snapshot_bytes
+from quorum._core.messages import Entries, Index, InstallSnapshot, Kind, Members, NodeId, Term
+from quorum._core.raft import Raft
+from quorum._machine.state_machine import snapshot_bytes
 from tests.simulation.raft.world.invariants import Invariants, Violation
 from tests.simulation.raft.world.machines import Lists
 from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk

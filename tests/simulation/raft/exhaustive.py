@@ -22,7 +22,7 @@ from typing import Any, TypeAlias
 
 from attrs import define, evolve, field, frozen
 
-from quorum.core.messages import (
+from quorum._core.messages import (
     AppendEntries,
     AppendReply,
     ConfirmReply,

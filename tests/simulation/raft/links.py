@@ -19,10 +19,10 @@ from random import Random
 
 from attrs import define, evolve, field, frozen
 
-from quorum.config import Config, tuned
-from quorum.core.effects import Role
-from quorum.core.events import Proposed
-from quorum.core.messages import Members, NodeId, Term
+from quorum._config import Config, tuned
+from quorum._core.effects import Role
+from quorum._core.events import Proposed
+from quorum._core.messages import Members, NodeId, Term
 from tests.simulation.raft.topologies import Situation
 from tests.simulation.raft.world.faults import Faults, Pace
 from tests.simulation.raft.world.invariants import Violation

@@ -21,9 +21,9 @@ from typing import Any, TypeAlias
 import attrs
 from attrs import define, evolve, frozen
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Answer, Apply, Persist, Role, Send
-from quorum.core.events import (
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import Answer, Apply, Persist, Role, Send
+from quorum._core.events import (
     EntriesApplied,
     Event,
     MembersProposed,
@@ -34,7 +34,7 @@ from quorum.core.events import (
     Tag,
     TransferRequested,
 )
-from quorum.core.messages import (
+from quorum._core.messages import (
     AppendEntries,
     AppendReply,
     ConfirmReply,
@@ -47,8 +47,8 @@ from quorum.core.messages import (
     Term,
     VoteReply,
 )
-from quorum.core.raft import Raft
-from quorum.core.state import State
+from quorum._core.raft import Raft
+from quorum._core.state import State
 from tests.simulation.raft.world.invariants import Violation
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 

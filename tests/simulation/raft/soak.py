@@ -18,11 +18,11 @@ from attrs import asdict, has
 from trio.testing import MockClock
 
 from quorum import Config, QuorumError
-from quorum.config import Tuning
+from quorum._config import Tuning
 from quorum.lowlevel import CommandMachine, JournalStorage, Members
 from quorum.storage import SPARE_SNAPSHOTS_MAX
-from quorum.testing.cluster import Cluster
-from quorumkit.simulation.scheduling import seeded
+from quorum.testing._cluster import Cluster
+from quorumkit._simulation.scheduling import seeded
 from tests.quorum.storage.faulty_disk import FaultyDisk
 from tests.simulation.raft.world.bounds import check_bounds
 from tests.simulation.raft.world.invariants import Violation
@@ -64,7 +64,7 @@ def largest_collection(part: Any, depth: int = 2) -> int:
     """Return the length of the longest collection in a driver, or in its parts."""
     if isinstance(part, list | dict | set | deque):
         return len(part)
-    if not depth or not type(part).__module__.startswith(("quorum.trio", "quorum.net")):
+    if not depth or not type(part).__module__.startswith(("quorum._trio", "quorum.net")):
         return 0
     values = asdict(part, recurse=False) if has(type(part)) else vars(part)
     return max(largest_collection(value, depth - 1) for value in values.values())

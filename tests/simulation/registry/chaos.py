@@ -34,11 +34,11 @@ from attrs import define, field
 import quorum
 import rumor
 from catalog import AgentConfig, Subscription
-from catalog.config.autopilot import AutopilotConfig
-from catalog.node.local.difference import difference, stored_of
-from catalog.registry.services.checks import Status
-from quorum.config import Tuning
-from quorumkit.addresses import format_address
+from catalog._config.autopilot import AutopilotConfig
+from catalog._node.local.difference import difference, stored_of
+from catalog._registry.services.checks import Status
+from quorum._config import Tuning
+from quorumkit._addresses import format_address
 from tests.simulation.raft.world.linearizability import unexplained
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

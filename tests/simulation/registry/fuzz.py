@@ -24,8 +24,8 @@ from attrs import evolve, fields, frozen
 import catalog
 import quorum
 from catalog import AgentConfig, CatalogError, ReadOptions, Refused, Registry
-from catalog.config.access import AccessConfig
-from quorum.objects.commands import marked
+from catalog._config.access import AccessConfig
+from quorum._objects.commands import marked
 from tests.simulation.registry.extremes import Extremes
 
 __all__ = ["FuzzReport", "fuzz"]

@@ -9,7 +9,7 @@ Two things make runs reproducible: a generator that the world seeds chooses the 
 that can run, and functions that would run in a thread are called directly.
 
 trio has no public interface for this. Its internals are used only here and in
-`quorumkit.simulation.scheduling`, and not more of them than pytest-trio and trio's guest mode use.
+`quorumkit._simulation.scheduling`, and not more of them than pytest-trio and trio's guest mode use.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from attrs import define
 from outcome import Error
 from trio._core import _instrumentation, _ki, _run
 
-from quorumkit.simulation.scheduling import seeded, without_threads
+from quorumkit._simulation.scheduling import seeded, without_threads
 
 __all__ = ["Clock", "Process", "deterministic"]
 

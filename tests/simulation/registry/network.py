@@ -21,13 +21,13 @@ from typing import Any, Protocol
 import trio
 from attrs import define, field
 
-from quorum.core.effects import Send
-from quorum.core.events import Received
-from quorum.core.messages import InstallSnapshot
+from quorum._core.effects import Send
+from quorum._core.events import Received
+from quorum._core.messages import InstallSnapshot
 from quorum.errors import QuorumError
-from quorum.net.link import FindsCluster, Receiver
+from quorum.net._link import FindsCluster, Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
-from quorumkit.addresses import Address
+from quorumkit._addresses import Address
 from tests.simulation.registry.loops import Process
 
 __all__ = ["Link", "Machine", "Network", "Way", "address_of", "id_of"]
@@ -189,7 +189,7 @@ class Network:
 
 
 class Link(FindsCluster):
-    """One server's end of the network, for Raft; see `quorum.net.link.Link`."""
+    """One server's end of the network, for Raft; see `quorum.net._link.Link`."""
 
     def __init__(self, network: Network, machine: Machine) -> None:
         self._network = network

@@ -23,8 +23,8 @@ import trio
 from attrs import evolve
 
 from catalog import AccessConfig, AgentConfig, Catalog, CatalogError, Service, Status, TtlCheck
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

@@ -8,8 +8,8 @@ from functools import partial
 
 import trio
 
-from quorumkit.addresses import Address
-from rumor.trio.memory import Datagrams
+from quorumkit._addresses import Address
+from rumor._trio.memory import Datagrams
 from tests.simulation.registry.network import Machine, Network, Way
 
 __all__ = ["Accepting", "Port", "dial"]
@@ -24,7 +24,7 @@ RESEND_SECONDS = 0.2, 30.0
 
 
 class Port(Datagrams):
-    """One agent's place in the network, for gossip; see `rumor.trio.ports.Port`."""
+    """One agent's place in the network, for gossip; see `rumor._trio.ports.Port`."""
 
     def __init__(self, network: Network, machine: Machine, address: Address) -> None:
         super().__init__()
@@ -36,7 +36,7 @@ class Port(Datagrams):
     async def opened(
         self, bind: Address, *, listener: trio.abc.Listener[trio.abc.Stream] | None = None
     ) -> Port:
-        """Open the port; see `rumor.trio.ports.OpenPort`."""
+        """Open the port; see `rumor._trio.ports.OpenPort`."""
         assert bind == self.address
         assert listener is None
         await trio.lowlevel.checkpoint()

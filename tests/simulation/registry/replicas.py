@@ -15,10 +15,10 @@ from attrs import define, field
 
 import quorum
 from catalog import BaseRegistry, Registry
-from quorum.core.messages import Entries, Kind, read_version
-from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import StateMachine, switch_version
-from quorum.replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
+from quorum._core.messages import Entries, Kind, read_version
+from quorum._machine.sessions import Sessions
+from quorum._machine.state_machine import StateMachine, switch_version
+from quorum._replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
 
 __all__ = ["APPLY_SECONDS_MAX", "DRIFT", "Replicas", "Violation"]
 

@@ -1,6 +1,6 @@
 """An agent on the simulated network.
 
-`catalog.node.compose` builds it of the same parts as in production: Raft with its driver, gossip
+`catalog._node.compose` builds it of the same parts as in production: Raft with its driver, gossip
 with its driver, the registry, all tasks of servers and agents. Sockets and files are models.
 The bootstrap of the cluster is left out: its three servers know each other from the start.
 """
@@ -20,24 +20,24 @@ import quorum
 import quorum.storage
 import rumor
 from catalog import AgentConfig, BaseRegistry
-from catalog.cluster.bootstrap import BootstrapState
-from catalog.cluster.data_directory import DataDirectory
-from catalog.cluster.wan_names import wan_name
+from catalog._cluster.bootstrap import BootstrapState
+from catalog._cluster.data_directory import DataDirectory
+from catalog._cluster.wan_names import wan_name
+from catalog._node.compose import compose
+from catalog._node.local.registrar import Registrar
+from catalog._port.connections import Connections
+from catalog._port.handshake import Handshake
+from catalog._port.offers import Offers
+from catalog._port.serving import Answer, Serving
 from catalog.lowlevel import RunningNode
-from catalog.node.compose import compose
-from catalog.node.local.registrar import Registrar
-from catalog.port.connections import Connections
-from catalog.port.handshake import Handshake
-from catalog.port.offers import Offers
-from catalog.port.serving import Answer, Serving
-from quorum.core.events import Recovered
-from quorum.core.messages import Entries, SnapshotMark
-from quorum.machine.state_machine import SnapshotData, StateMachine
-from quorum.net.link import Receiver
-from quorum.storage.memory_storage import MemoryStorage
-from quorum.trio.observer import OBSERVER
-from quorumkit.addresses import Address, parse_address
-from quorumkit.nursery import background_tasks
+from quorum._core.events import Recovered
+from quorum._core.messages import Entries, SnapshotMark
+from quorum._machine.state_machine import SnapshotData, StateMachine
+from quorum._trio.observer import OBSERVER
+from quorum.net._link import Receiver
+from quorum.storage._memory_storage import MemoryStorage
+from quorumkit._addresses import Address, parse_address
+from quorumkit._nursery import background_tasks
 from tests.simulation.registry.loops import Process
 from tests.simulation.registry.network import Link, Network, address_of, id_of, is_public
 from tests.simulation.registry.ports import Accepting, Port, dial
@@ -83,7 +83,7 @@ class Disk(MemoryStorage):
 
 @frozen
 class Observer:
-    """Reports what one server does with its state machine; see `quorum.trio.observer`."""
+    """Reports what one server does with its state machine; see `quorum._trio.observer`."""
 
     name: str
     watch: Replicas
@@ -112,7 +112,7 @@ class SimulatedDataDirectory(DataDirectory):
 
 
 class Sockets:
-    """The transports of an agent at one address; see `catalog.port.network`."""
+    """The transports of an agent at one address; see `catalog._port.network`."""
 
     expects_call = False
     """A sole founder starts at once."""

@@ -19,8 +19,8 @@ from math import inf
 from random import Random
 from typing import Any
 
-from catalog.config.agent import AgentConfig
-from quorum.trio.server import simulate_crash
+from catalog._config.agent import AgentConfig
+from quorum._trio.server import simulate_crash
 from tests.simulation.registry.loops import Clock, Process
 from tests.simulation.registry.network import Network, Way
 from tests.simulation.registry.replicas import Replicas

@@ -10,8 +10,8 @@ from uuid import uuid4
 import pytest
 import trio
 
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import AccessRole, Identity, Policy, Token
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import AccessRole, Identity, Policy, Token
 from catalog_agent.cli import main
 from catalog_agent.cli.connection import TOKEN_VARIABLE
 

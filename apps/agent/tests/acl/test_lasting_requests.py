@@ -12,7 +12,7 @@ import trio
 from attrs import evolve
 
 from catalog import PermissionDenied
-from catalog.registry.access.part import Tokens
+from catalog._registry.access.part import Tokens
 from catalog.testing import open_cluster
 from catalog_agent.features.events import UserEvents
 from catalog_agent.http.app import build_app

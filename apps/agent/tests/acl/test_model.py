@@ -15,7 +15,7 @@ from attrs import define
 
 from apps.agent.tests.acl import cases
 from catalog import Registry, connect
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.token import for_dns
 from catalog_agent.features.events import UserEvents

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node, Service
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node, Service
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
 from catalog_agent.features.history import History, Overviews, Problem
 from tests.catalog.node.access.cases import case
 

@@ -8,12 +8,12 @@ import pytest
 from attrs import evolve
 
 import rumor
-from catalog.config.agent import AgentConfig
-from catalog.config.autopilot import AutopilotConfig
+from catalog._config.agent import AgentConfig
+from catalog._config.autopilot import AutopilotConfig
+from catalog._node.local.registrar import Registrar
+from catalog._registry.services.checks import HttpCheck, TtlCheck
+from catalog._registry.services.values import Service
 from catalog.errors import ConfigError
-from catalog.node.local.registrar import Registrar
-from catalog.registry.services.checks import HttpCheck, TtlCheck
-from catalog.registry.services.values import Service
 from catalog_agent.addresses import DEFAULT_AGENT
 from catalog_agent.cli.config_file import JOIN_SECONDS, Settings, load_settings, parse_settings
 from catalog_agent.dns.settings import DnsSettings

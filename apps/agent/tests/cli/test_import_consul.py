@@ -14,8 +14,8 @@ from attrs import evolve
 from starlette.responses import Response
 
 from catalog import PermissionDenied, Status
-from catalog.config.access import AccessConfig
-from catalog.registry.access.part import Tokens
+from catalog._config.access import AccessConfig
+from catalog._registry.access.part import Tokens
 from catalog.testing import open_cluster
 from catalog_agent.cli import main
 from catalog_agent.cli.connection import Local

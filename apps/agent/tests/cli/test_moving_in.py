@@ -19,7 +19,7 @@ import trio
 from attrs import evolve
 
 from catalog import AccessConfig, AgentConfig, PermissionDenied, StartError
-from catalog.registry.access.part import Tokens
+from catalog._registry.access.part import Tokens
 from catalog_agent.cli import main
 from catalog_agent.registry import open_agent
 from quorumkit import free_ports

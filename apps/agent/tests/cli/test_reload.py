@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from catalog import connect
-from catalog.node.reconcile import SERVERS
+from catalog._node.reconcile import SERVERS
 from catalog.operator import AgentControl
 from quorumkit import free_ports
-from quorumkit.secret import new_secret
+from quorumkit._secret import new_secret
 from tests.catalog.conftest import PATIENCE
 
 

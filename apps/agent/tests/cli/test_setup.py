@@ -84,7 +84,7 @@ def test_a_query_does_not_import_the_servers(unused_address):
         [*line, "--agent", unused_address], capture_output=True, text=True, check=False
     )
     modules = {one.rpartition("|")[2].strip() for one in done.stderr.splitlines()}
-    heavy = {"quorum.core.raft", "rumor.core.swim", "catalog.node.running"}
+    heavy = {"quorum._core.raft", "rumor._core.swim", "catalog._node.running"}
     assert {"trio"} == modules & {"trio", *heavy}
 
 

@@ -17,8 +17,8 @@ from attrs import Factory, define, evolve
 
 import quorum
 from catalog import AccessConfig, AgentConfig, BaseRegistry, Caller, open_catalog
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
 from catalog_agent.cli import main
 from catalog_agent.cli.tables import _rows
 from catalog_agent.table_rows import for_json

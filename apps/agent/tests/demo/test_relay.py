@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator
 import pytest
 import trio
 
-from catalog.config.addresses import parse_address
+from catalog._config.addresses import parse_address
 from catalog_agent.demo.relay import Link, Relay
-from quorumkit.addresses import Address, format_address
-from rumor.trio.ports import SocketPort, open_sockets
+from quorumkit._addresses import Address, format_address
+from rumor._trio.ports import SocketPort, open_sockets
 
 LIMIT_SECONDS = 20
 DELAY = 0.05

@@ -17,11 +17,11 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from catalog import Refused, Service, Status, TtlCheck
-from catalog.config.access import AccessConfig
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Identity, Token
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node
+from catalog._config.access import AccessConfig
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Identity, Token
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node
 from catalog.testing import open_cluster
 from catalog_agent.dns.cache import Cache
 from catalog_agent.dns.datagrams import Query

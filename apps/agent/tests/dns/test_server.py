@@ -16,11 +16,11 @@ from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
 import catalog_agent.dns.server
-from catalog.config.agent import AgentConfig
+from catalog._config.agent import AgentConfig
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node, Service, Weights
 from catalog.errors import StartError
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node, Service, Weights
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.features.queries import (

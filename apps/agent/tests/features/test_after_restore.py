@@ -11,8 +11,8 @@ import trio
 
 from apps.agent.tests.backups import backup_of
 from catalog import Indeterminate, Node, ReadOptions, Service, Status, Unavailable
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import Services
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
 from catalog.testing import open_cluster
 from catalog_agent.features.history import History
 from catalog_agent.features.queries import Queries

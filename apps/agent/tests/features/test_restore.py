@@ -12,15 +12,15 @@ from attrs import Factory, define, evolve, frozen
 import quorum
 from apps.agent.tests.backups import add, backup_of, chunks_of, restore
 from catalog import Holder, KeptTable, Node, PermissionDenied, Refused, Service, TtlCheck
-from catalog.callers import Access
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Mode
-from catalog.registry.calls import now, written
-from catalog.registry.indexes import Indexes
-from catalog.registry.keys.part import LOCK_DELAYED, Keys
-from catalog.registry.services.part import Services
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
+from catalog._callers import Access
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Mode
+from catalog._registry.calls import now, written
+from catalog._registry.indexes import Indexes
+from catalog._registry.keys.part import LOCK_DELAYED, Keys
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
 from catalog.testing import open_cluster
 from catalog_agent import snapshots
 from catalog_agent.features import restores

@@ -9,7 +9,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
-from catalog.registry.services.part import Services
+from catalog._registry.services.part import Services
 from catalog_agent.features.history import History
 from catalog_agent.features.history.part import Leader
 from catalog_agent.features.queries import PreparedQuery, Queries, QueryService

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from catalog import Node
-from catalog.registry.services.part import Services
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.steps import DestroySession, RegisterNode
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import DestroySession, RegisterNode
 from catalog_agent.features.history import History
 from catalog_agent.features.history.part import Leader
 from catalog_agent.features.queries import PreparedQuery, Queries, QueryService

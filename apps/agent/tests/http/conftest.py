@@ -6,8 +6,8 @@ import httpx
 import pytest
 
 from catalog import ReadOptions
-from catalog.config.agent import AgentConfig
-from catalog.node.lookups import Lookups
+from catalog._config.agent import AgentConfig
+from catalog._node.lookups import Lookups
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import open_agent

@@ -12,8 +12,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from catalog import AgentConfig, Catalog
+from catalog._members import MemberHealth
 from catalog.errors import ConfigError
-from catalog.members import MemberHealth
 from catalog_agent.http.app import ROUTES, build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import open_agent
@@ -304,7 +304,7 @@ async def test_the_probe_of_the_kubernetes_manifest_is_the_servers_readiness(web
     await web.get("catalog/nodes")
     assert 200 == (await web.get("status/ready")).status_code
 
-    monkeypatch.setattr("quorum.core.extensions.readiness.vote_counts", lambda _state: False)
+    monkeypatch.setattr("quorum._core.extensions.readiness.vote_counts", lambda _state: False)
     response = await web.get("status/ready")
     assert (503, "its vote does not count yet") == (response.status_code, response.json()["Why"])
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import trio
 
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.values import Service, ServiceAddress
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.values import Service, ServiceAddress
 
 STALE = {"stale": "", "wait": "120000ms"}
 QUERY_META = {

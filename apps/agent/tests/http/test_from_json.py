@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from catalog.registry.services.checks import (
+from catalog._registry.services.checks import (
     AliasCheck,
     GrpcCheck,
     HttpCheck,
@@ -16,7 +16,7 @@ from catalog.registry.services.checks import (
     TtlCheck,
     UdpCheck,
 )
-from catalog.registry.services.values import Weights
+from catalog._registry.services.values import Weights
 from catalog_agent.http.bodies import Fields
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.from_json import check_of, check_state_of, node_of, service_of

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from catalog import Service, Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.steps import Acquire, CreateSession
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import Acquire, CreateSession
 from catalog_agent.cli import main
 from catalog_agent.cli.monitoring import fitted, screen
 

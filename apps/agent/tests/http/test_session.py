@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
-from catalog.registry.services.part import Services
+from catalog._registry.services.part import Services
 
 KEYS = {
     "ID",

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from catalog.registry.keys.values import KeyValue
-from catalog.registry.services.checks import HttpCheck, Status
-from catalog.registry.services.values import (
+from catalog._registry.keys.values import KeyValue
+from catalog._registry.services.checks import HttpCheck, Status
+from catalog._registry.services.values import (
     CheckState,
     Instance,
     Node,
@@ -17,7 +17,7 @@ from catalog.registry.services.values import (
     ServiceAddress,
     Weights,
 )
-from catalog.registry.sessions.values import SessionRecord
+from catalog._registry.sessions.values import SessionRecord
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http import to_json
 

@@ -14,8 +14,8 @@ from tempfile import TemporaryDirectory
 import cbor2
 
 import quorum_sqlite
-from quorum.bench.cluster import free_ports
-from quorum.cli.app import main
+from quorum._cli.app import main
+from quorumkit import free_ports
 
 ADDRESS = f"127.0.0.1:{free_ports(1)[0]}"
 os.environ["QUORUM_RAFT_SNAPSHOT_BYTES"] = "1500000"

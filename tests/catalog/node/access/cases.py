@@ -16,33 +16,33 @@ from typing import Any
 from attrs import asdict, frozen
 
 from catalog import Node, Service, Status, TtlCheck
-from catalog.callers import Access
-from catalog.cluster.membership import Membership
-from catalog.cluster.operator import Operator
-from catalog.cluster.status import AgentStatus
-from catalog.config.autopilot import AutopilotConfig
-from catalog.members import KeyAction
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
-from catalog.node.access.server import AccessServer
-from catalog.node.control import AgentControl
-from catalog.node.local.registrar import Registrar
-from catalog.node.lookups import Lookups
-from catalog.node.route import HomeRoute
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import AccessRole, AccessRows, Mode, Policy, Token
-from catalog.registry.base import BaseRegistry
-from catalog.registry.coordinates import Coordinate, Coordinates
-from catalog.registry.indexes import Indexes
-from catalog.registry.kept import Holders
-from catalog.registry.keys.part import Keys
-from catalog.registry.listing import TableListing
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import CheckState
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import Behaviour, SessionRecord
-from catalog.registry.settings import Settings
-from catalog.registry.standard import Registry
-from catalog.registry.steps import (
+from catalog._callers import Access
+from catalog._cluster.membership import Membership
+from catalog._cluster.operator import Operator
+from catalog._cluster.status import AgentStatus
+from catalog._config.autopilot import AutopilotConfig
+from catalog._members import KeyAction
+from catalog._node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._node.access.server import AccessServer
+from catalog._node.control import AgentControl
+from catalog._node.local.registrar import Registrar
+from catalog._node.lookups import Lookups
+from catalog._node.route import HomeRoute
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import AccessRole, AccessRows, Mode, Policy, Token
+from catalog._registry.base import BaseRegistry
+from catalog._registry.coordinates import Coordinate, Coordinates
+from catalog._registry.indexes import Indexes
+from catalog._registry.kept import Holders
+from catalog._registry.keys.part import Keys
+from catalog._registry.listing import TableListing
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import Behaviour, SessionRecord
+from catalog._registry.settings import Settings
+from catalog._registry.standard import Registry
+from catalog._registry.steps import (
     Acquire,
     CreateSession,
     DeleteKey,
@@ -64,10 +64,10 @@ from catalog.registry.steps import (
     RegisterService,
     Release,
 )
-from catalog.registry.transactions import Transactions
-from catalog.servers.options import ReadOptions
-from catalog.wan.route import Wan
-from quorum.objects.commands import marked
+from catalog._registry.transactions import Transactions
+from catalog._servers.options import ReadOptions
+from catalog._wan.route import Wan
+from quorum._objects.commands import marked
 
 
 @frozen

@@ -10,9 +10,9 @@ from uuid import uuid4
 import pytest
 
 from catalog import Catalog
-from catalog.config.access import AccessConfig
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
+from catalog._config.access import AccessConfig
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
 from quorum import Config
 
 ROOT = "root"

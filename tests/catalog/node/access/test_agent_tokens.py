@@ -2,9 +2,9 @@
 
 import trio
 
-from catalog.callers import UNRESTRICTED
-from catalog.config.access import AccessConfig
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._callers import UNRESTRICTED
+from catalog._config.access import AccessConfig
+from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 
 PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS
 

@@ -18,11 +18,11 @@ import attrs
 
 import quorum
 from catalog import connect
-from catalog.config.tls import Trust
-from catalog.registry.services.part import Services
-from catalog.registry.standard import Registry
-from catalog.registry.transactions import Transactions
-from quorum.remote.methods import CONTAINER_QUERIES
+from catalog._config.tls import Trust
+from catalog._registry.services.part import Services
+from catalog._registry.standard import Registry
+from catalog._registry.transactions import Transactions
+from quorum._remote.methods import CONTAINER_QUERIES
 from tests.catalog.node.access import cases
 from tests.catalog.node.access.cases import Case
 from tests.catalog.node.access.test_model import Model, World, leaks, outcome_of, start

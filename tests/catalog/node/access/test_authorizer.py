@@ -9,24 +9,24 @@ import pytest
 import trio
 
 from catalog import connect
-from catalog.callers import READ
-from catalog.cluster.membership import Membership
-from catalog.config.access import AccessConfig
+from catalog._callers import READ
+from catalog._cluster.membership import Membership
+from catalog._config.access import AccessConfig
+from catalog._node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._node.access.server import AccessServer
+from catalog._node.local.registrar import Registrar
+from catalog._node.lookups import Lookups
+from catalog._registry.access.authorizer import permissions_of
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Token
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.values import Service
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import PutKey, ReadKey
+from catalog._registry.transactions import Aborted, Transactions
+from catalog._servers.options import ReadOptions
 from catalog.errors import AccessDisabled, PermissionDenied, Refusal, TokenNotFound
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
-from catalog.node.access.server import AccessServer
-from catalog.node.local.registrar import Registrar
-from catalog.node.lookups import Lookups
-from catalog.registry.access.authorizer import permissions_of
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Token
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.values import Service
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.steps import PutKey, ReadKey
-from catalog.registry.transactions import Aborted, Transactions
-from catalog.servers.options import ReadOptions
 from tests.catalog.node.access.conftest import ROOT, create
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}

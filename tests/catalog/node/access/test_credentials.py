@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from catalog import HttpCheck, Service
-from catalog.node.local.registrar import Registrar
-from catalog.node.lookups import Lookups
-from catalog.registry.services.checks import ScriptCheck
-from catalog.registry.services.credentials import public_check, public_url
+from catalog._node.local.registrar import Registrar
+from catalog._node.lookups import Lookups
+from catalog._registry.services.checks import ScriptCheck
+from catalog._registry.services.credentials import public_check, public_url
 from tests.catalog.node.access.conftest import ROOT
 
 SECRET = "hunter2"

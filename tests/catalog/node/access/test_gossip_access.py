@@ -8,9 +8,9 @@ import pytest
 from attrs import evolve
 
 from catalog import PermissionDenied, Service, connect
-from catalog.config.access import AccessConfig
+from catalog._config.access import AccessConfig
+from catalog._node.lookups import Lookups
 from catalog.errors import TokenNotFound
-from catalog.node.lookups import Lookups
 
 ROOT = "root"
 WEB = Service("web", replication="gossip")

@@ -10,11 +10,11 @@ import trio
 from attrs import evolve
 
 from catalog import AccessConfig, PermissionDenied, Service
-from catalog.node.lookups import Lookups
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Policy, Token
-from catalog.registry.keys.part import Keys
-from catalog.servers.options import CURRENT, ReadOptions
+from catalog._node.lookups import Lookups
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Policy, Token
+from catalog._registry.keys.part import Keys
+from catalog._servers.options import CURRENT, ReadOptions
 from catalog.testing import open_cluster
 
 ALL = {

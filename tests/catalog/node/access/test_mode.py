@@ -7,9 +7,9 @@ import trio
 from attrs import evolve
 
 from catalog import AccessConfig, PermissionDenied
+from catalog._node.access.server import AccessServer
+from catalog._registry.access.part import Tokens
 from catalog.errors import AccessDisabled, Unavailable
-from catalog.node.access.server import AccessServer
-from catalog.registry.access.part import Tokens
 from catalog.testing import open_cluster
 from tests.catalog.node.access.conftest import ROOT, create
 

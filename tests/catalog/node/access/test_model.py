@@ -19,19 +19,19 @@ import pytest
 from attrs import asdict, define, evolve
 
 from catalog import AccessConfig, Agent, Catalog, CatalogError, PermissionDenied, connect
+from catalog._node.access.server import AccessServer
+from catalog._node.local.registrar import Registrar
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import AccessRole, Identity, Policy, Token
+from catalog._registry.calls import Reply
+from catalog._registry.coordinates import Coordinates
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.settings import Settings
+from catalog._registry.steps import Step
+from catalog._registry.transactions import Transactions
 from catalog.errors import Refused
-from catalog.node.access.server import AccessServer
-from catalog.node.local.registrar import Registrar
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import AccessRole, Identity, Policy, Token
-from catalog.registry.calls import Reply
-from catalog.registry.coordinates import Coordinates
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import Services
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.settings import Settings
-from catalog.registry.steps import Step
-from catalog.registry.transactions import Transactions
 from tests.catalog.conftest import Agents
 from tests.catalog.node.access import cases
 from tests.catalog.node.access.cases import Case, case

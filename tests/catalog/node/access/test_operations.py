@@ -14,17 +14,17 @@ from attrs import evolve
 
 import rumor
 from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, connect
-from catalog.cluster.operator import Operator
-from catalog.cluster.status import AgentStatus
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
-from catalog.node.access.known_tokens import KnownTokens
-from catalog.node.access.server import AccessServer
-from catalog.node.lookups import Lookups
-from catalog.registry.access.audit import Request, open_audit
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Token
-from catalog.registry.keys.part import Keys
-from catalog.wan.route import Wan
+from catalog._cluster.operator import Operator
+from catalog._cluster.status import AgentStatus
+from catalog._node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._node.access.known_tokens import KnownTokens
+from catalog._node.access.server import AccessServer
+from catalog._node.lookups import Lookups
+from catalog._registry.access.audit import Request, open_audit
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Token
+from catalog._registry.keys.part import Keys
+from catalog._wan.route import Wan
 from tests.catalog.node.access.conftest import QUICK, ROOT, create
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
@@ -211,7 +211,7 @@ def test_the_audit_log_is_rotated_and_reports_a_failure_once(acl, tmp_path, capl
 
 async def test_a_slow_command_is_logged_without_its_secret(agent, make_token, monkeypatch, caplog):
     """JSON logs contain all fields of a record."""
-    monkeypatch.setattr("quorum.trio.applier.SLOW_SECONDS", -1)
+    monkeypatch.setattr("quorum._trio.applier.SLOW_SECONDS", -1)
     secret = await make_token(agent, READ_A)
     assert "the state machine took" in caplog.text
     assert secret not in repr([vars(record) for record in caplog.records])

@@ -11,16 +11,16 @@ import trio
 from attrs import evolve
 
 from catalog import AccessConfig, PermissionDenied, Service, Status, TtlCheck
-from catalog.cluster.status import AgentStatus
+from catalog._cluster.status import AgentStatus
+from catalog._node.access import known_tokens
+from catalog._node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._node.access.server import AccessServer
+from catalog._node.local.registrar import Registrar
+from catalog._node.local.registrations import LocalState
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Token
+from catalog._servers.servers import Servers
 from catalog.errors import TokenNotFound, Unavailable
-from catalog.node.access import known_tokens
-from catalog.node.access.agent_tokens import AgentToken, AgentTokens
-from catalog.node.access.server import AccessServer
-from catalog.node.local.registrar import Registrar
-from catalog.node.local.registrations import LocalState
-from catalog.registry.access.part import Tokens
-from catalog.registry.access.values import Token
-from catalog.servers.servers import Servers
 from catalog.testing import open_cluster
 from quorum import Stopped
 from tests.catalog.node.access import conftest

@@ -11,11 +11,10 @@ from contextlib import suppress
 import pytest
 
 from catalog import PermissionDenied
-from catalog.errors import Refused
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import CheckState, Node, Service
-from catalog.registry.steps import (
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState, Node, Service
+from catalog._registry.steps import (
     DeregisterCheck,
     DeregisterNode,
     DeregisterService,
@@ -23,6 +22,7 @@ from catalog.registry.steps import (
     RegisterNode,
     RegisterService,
 )
+from catalog.errors import Refused
 
 RULES = {"node": {"vault": {"policy": "write"}}, "service": {"mine": {"policy": "write"}}}
 DOWN = CheckState("UP", Status.CRITICAL)

@@ -7,10 +7,10 @@ import trio
 import trio.testing
 
 from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
-from catalog.node.local.registrar import Registrar
-from catalog.node.lookups import Lookups
-from catalog.registry.services.part import Services
-from catalog.wan.route import Wan
+from catalog._node.local.registrar import Registrar
+from catalog._node.lookups import Lookups
+from catalog._registry.services.part import Services
+from catalog._wan.route import Wan
 from tests.catalog.conftest import PATIENCE
 
 

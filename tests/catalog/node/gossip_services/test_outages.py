@@ -7,8 +7,8 @@ import trio
 from attrs import evolve
 
 from catalog import Service, Status, TtlCheck, Unavailable
-from catalog.node.lookups import Lookups
-from catalog.servers.options import ReadOptions
+from catalog._node.lookups import Lookups
+from catalog._servers.options import ReadOptions
 from catalog.testing import open_cluster
 from tests.catalog.conftest import PATIENCE
 

@@ -9,15 +9,15 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.callers import UNRESTRICTED as ANYONE
-from catalog.config.agent import AgentConfig
+from catalog._callers import UNRESTRICTED as ANYONE
+from catalog._config.agent import AgentConfig
+from catalog._node.local.persistence import RegistrationFiles, open_registration_files
+from catalog._node.local.registrar import Registrar
+from catalog._registry.services.checks import Status, TcpCheck, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Service
 from catalog.errors import CatalogError, Indeterminate, NoLeader, NotRegistered
 from catalog.limits import META_VALUE_CHARS_MAX
-from catalog.node.local.persistence import RegistrationFiles, open_registration_files
-from catalog.node.local.registrar import Registrar
-from catalog.registry.services.checks import Status, TcpCheck, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Service
 from catalog.testing import open_cluster
 from tests.catalog.node.local.unreliable import Catalog, KnownAgents, registrar_for
 
@@ -393,7 +393,7 @@ async def test_an_old_result_does_not_count(catalog, tmp_path, autojump_clock, m
     await registrar.heartbeat(ANYONE, "web")
     await run_for(registrar, 1)
     now = time()
-    monkeypatch.setattr("catalog.node.local.persistence.time", lambda: now + 700)
+    monkeypatch.setattr("catalog._node.local.persistence.time", lambda: now + 700)
 
     assert [Status.CRITICAL] == [
         one.status for one in registrar_for(catalog, tmp_path).local.states.values()

@@ -11,9 +11,9 @@ import trio
 from attrs import evolve
 
 from catalog import HttpCheck, Service, Status, TcpCheck
-from catalog.callers import UNRESTRICTED as ANYONE
+from catalog._callers import UNRESTRICTED as ANYONE
+from catalog._node.local.checks import CheckRunner
 from catalog.errors import NoLeader
-from catalog.node.local.checks import CheckRunner
 from tests.catalog.node.local.unreliable import Catalog, registrar_for
 
 ANSWERS = {

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.members import Role
-from catalog.node.local.registrations import NODE, LocalState
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import CheckState, Node, Service
+from catalog._members import Role
+from catalog._node.local.registrations import NODE, LocalState
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState, Node, Service
 from tests.catalog.node.local.unreliable import Catalog
 
 WEB = Service("web", checks=[TtlCheck(10, id="c")])

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from catalog.node.local.group_commit import GroupCommit
+from catalog._node.local.group_commit import GroupCommit
 
 WRITE_SECONDS = 0.008
 

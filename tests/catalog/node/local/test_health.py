@@ -6,9 +6,9 @@ from math import inf
 
 import pytest
 
-from catalog.node.local.health import CheckRun
-from catalog.registry.services.checks import Check, HttpCheck, Status, TcpCheck, TtlCheck
-from catalog.registry.services.values import CheckState
+from catalog._node.local.health import CheckRun
+from catalog._registry.services.checks import Check, HttpCheck, Status, TcpCheck, TtlCheck
+from catalog._registry.services.values import CheckState
 
 P, W, C = Status.PASSING, Status.WARNING, Status.CRITICAL
 

@@ -10,10 +10,10 @@ import trio
 
 import catalog
 from catalog import Service, Status, TtlCheck
-from catalog.client.registered import HOLD_PAUSE_SECONDS
-from catalog.node.local import owners
-from catalog.node.local.registrar import RESUME_SECONDS, Registrar
-from quorumkit.simulation.scheduling import without_threads
+from catalog._client.registered import HOLD_PAUSE_SECONDS
+from catalog._node.local import owners
+from catalog._node.local.registrar import RESUME_SECONDS, Registrar
+from quorumkit._simulation.scheduling import without_threads
 
 OLD, NEW = Service("web", port=1), Service("web", port=2)
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.config.agent import AgentConfig
-from catalog.errors import StartError
-from catalog.node.local.persistence import (
+from catalog._config.agent import AgentConfig
+from catalog._node.local.persistence import (
     SavedCheck,
     SavedRegistrations,
     open_registration_files,
 )
-from catalog.registry.services.checks import AliasCheck, HttpCheck, ScriptCheck, TtlCheck
-from catalog.registry.services.values import Service, Weights
+from catalog._registry.services.checks import AliasCheck, HttpCheck, ScriptCheck, TtlCheck
+from catalog._registry.services.values import Service, Weights
+from catalog.errors import StartError
 
 SAVED = SavedRegistrations(
     "n",

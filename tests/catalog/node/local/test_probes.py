@@ -12,10 +12,16 @@ import trio
 import trustme
 
 from catalog import Node, Status
-from catalog.node.local.checks import CheckRunner, alias_result
-from catalog.node.local.probes import PROBES
-from catalog.registry.services.checks import AliasCheck, GrpcCheck, HttpCheck, ScriptCheck, UdpCheck
-from catalog.registry.services.values import CheckState, Instance, NodeView, Service
+from catalog._node.local.checks import CheckRunner, alias_result
+from catalog._node.local.probes import PROBES
+from catalog._registry.services.checks import (
+    AliasCheck,
+    GrpcCheck,
+    HttpCheck,
+    ScriptCheck,
+    UdpCheck,
+)
+from catalog._registry.services.values import CheckState, Instance, NodeView, Service
 from tests.catalog.node.local.unreliable import Catalog, registrar_for
 
 SERVING = b"\0\0\0\0\2\x08\x01"

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from catalog._members import Role
+from catalog._node.local.registrations import LocalState
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import ALIVE, Node, Service
 from catalog.errors import NotRegistered, Refused
-from catalog.members import Role
-from catalog.node.local.registrations import LocalState
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import ALIVE, Node, Service
 from tests.catalog.node.local.unreliable import Catalog
 
 NODE = Node("n1", "10.0.0.1")

@@ -8,7 +8,7 @@ import trio
 import catalog
 import rumor
 from catalog import Service, Status, TtlCheck
-from catalog.node.local.persistence import REGISTRATIONS
+from catalog._node.local.persistence import REGISTRATIONS
 
 
 async def test_a_restart_keeps_services_passing_and_locks_held(agents):

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from catalog.node.local.sync_interval import SyncInterval, spread
+from catalog._node.local.sync_interval import SyncInterval, spread
 
 
 @pytest.mark.parametrize(

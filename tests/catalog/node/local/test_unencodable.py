@@ -4,8 +4,8 @@ import pytest
 import trio
 
 from catalog import Service
+from catalog._unchecked import evolve_unchecked
 from catalog.testing import open_cluster
-from catalog.unchecked import evolve_unchecked
 
 
 async def test_a_service_that_cannot_be_encoded_does_not_end_its_agent(autojump_clock):

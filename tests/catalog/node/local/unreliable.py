@@ -11,15 +11,15 @@ from typing import Any
 import trio
 
 from catalog import AgentConfig
-from catalog.cluster.metadata import AgentMetadata, KnownAgent
+from catalog._cluster.metadata import AgentMetadata, KnownAgent
+from catalog._members import MemberHealth, Role
+from catalog._node.local.difference import difference, stored_of
+from catalog._node.local.registrar import Registrar
+from catalog._node.local.registrations import LocalState
+from catalog._node.local.writer import NodeWriter
+from catalog._port.identity import ClusterIdentity
+from catalog._registry.services.part import Services
 from catalog.errors import Indeterminate, NoLeader
-from catalog.members import MemberHealth, Role
-from catalog.node.local.difference import difference, stored_of
-from catalog.node.local.registrar import Registrar
-from catalog.node.local.registrations import LocalState
-from catalog.node.local.writer import NodeWriter
-from catalog.port.identity import ClusterIdentity
-from catalog.registry.services.part import Services
 from tests.catalog.stores import Store
 
 

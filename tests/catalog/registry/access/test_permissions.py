@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis.strategies import booleans, builds, just, lists, sampled_from, text, tuples
 
-from catalog.callers import Access
-from catalog.registry.access.permissions import PRECEDENCE, Permissions
-from catalog.registry.access.rules import Rule
+from catalog._callers import Access
+from catalog._registry.access.permissions import PRECEDENCE, Permissions
+from catalog._registry.access.rules import Rule
 
 
 def permissions(*rules: Rule, default: Access = Access.DENY) -> Permissions:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from catalog.callers import Access
-from catalog.registry.access.rules import RULES_BYTES_MAX, Rule, RulesError, parse_rules
+from catalog._callers import Access
+from catalog._registry.access.rules import RULES_BYTES_MAX, Rule, RulesError, parse_rules
 
 HCL = """
 # What the web application may do.

@@ -8,11 +8,10 @@ import pytest
 from attrs import evolve
 
 import quorum
-from catalog.callers import Access
-from catalog.errors import PermissionDenied, Refusal, Refused
-from catalog.registry.access.part import IS_BUILT_IN, UNKNOWN_ACCESS, Tokens
-from catalog.registry.access.rules import RulesError
-from catalog.registry.access.values import (
+from catalog._callers import Access
+from catalog._registry.access.part import IS_BUILT_IN, UNKNOWN_ACCESS, Tokens
+from catalog._registry.access.rules import RulesError
+from catalog._registry.access.values import (
     ANONYMOUS,
     BUILT_IN,
     MANAGEMENT,
@@ -22,9 +21,10 @@ from catalog.registry.access.values import (
     Policy,
     Token,
 )
-from catalog.registry.base import BaseRegistry
-from catalog.registry.indexes import Indexes
-from catalog.unchecked import evolve_unchecked
+from catalog._registry.base import BaseRegistry
+from catalog._registry.indexes import Indexes
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import PermissionDenied, Refusal, Refused
 from tests.catalog.stores import Store
 
 
@@ -239,7 +239,7 @@ def test_a_copy_for_another_data_centre_has_no_secrets_and_no_local_tokens(store
 def test_replicas_do_not_parse_a_policy(store, monkeypatch):
     """One with another version of the parser would get another state."""
     put(store, POLICY)
-    monkeypatch.delattr("catalog.registry.access.values.parse_rules")
+    monkeypatch.delattr("catalog._registry.access.values.parse_rules")
     machine = quorum.lowlevel.Replicated(BaseRegistry())
     _, command = machine.find_by_name("tokens.set_policy")
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.errors import Refusal
-from catalog.registry.keys.part import LOCK_DELAYED, LOCKED, NOT_HOLDER, Keys
-from catalog.registry.keys.values import FencingToken, KeyValue
-from catalog.registry.services.checks import Status
-from catalog.registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE, Services
-from catalog.registry.services.values import CheckState, Node
-from catalog.registry.sessions.part import CHECK_CRITICAL, UNKNOWN_SESSION, Sessions
-from catalog.registry.sessions.values import Behaviour, SessionRecord
-from catalog.registry.steps import (
+from catalog._registry.keys.part import LOCK_DELAYED, LOCKED, NOT_HOLDER, Keys
+from catalog._registry.keys.values import FencingToken, KeyValue
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE, Services
+from catalog._registry.services.values import CheckState, Node
+from catalog._registry.sessions.part import CHECK_CRITICAL, UNKNOWN_SESSION, Sessions
+from catalog._registry.sessions.values import Behaviour, SessionRecord
+from catalog._registry.steps import (
     Acquire,
     CreateSession,
     DeleteKey,
@@ -25,6 +24,7 @@ from catalog.registry.steps import (
     Release,
     Step,
 )
+from catalog.errors import Refusal
 from tests.catalog.registry.steps import health, write
 from tests.catalog.stores import Store
 

@@ -7,14 +7,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import quorum
+from catalog._registry.keys import part
+from catalog._registry.keys.part import Keys, Tombstone
+from catalog._registry.keys.values import KeyValue
+from catalog._registry.services.values import Node
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import Acquire, CreateSession, DeleteKey, PutKey, RegisterNode, Step
+from catalog._registry.transactions import Transactions
 from catalog.errors import Refusal
-from catalog.registry.keys import part
-from catalog.registry.keys.part import Keys, Tombstone
-from catalog.registry.keys.values import KeyValue
-from catalog.registry.services.values import Node
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.steps import Acquire, CreateSession, DeleteKey, PutKey, RegisterNode, Step
-from catalog.registry.transactions import Transactions
 from tests.catalog.registry.steps import undo, write
 from tests.catalog.stores import Store
 

@@ -9,10 +9,10 @@ import pytest
 from attrs import define
 
 import quorum
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Instance
+from catalog._registry.standard import Registry
 from catalog.errors import Refused
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Instance
-from catalog.registry.standard import Registry
 from tests.catalog.stores import Store
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.callers import needs_of
+from catalog._callers import needs_of
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node, Service
 from catalog.errors import Refusal
-from catalog.registry.services.checks import Status
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node, Service
 from tests.catalog.registry.services.steps import Scripted, instances, node_names, refusal, undone
 from tests.catalog.stores import Store
 

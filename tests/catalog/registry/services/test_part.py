@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from catalog.callers import needs_of
-from catalog.errors import Refusal
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import (
+from catalog._callers import needs_of
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import (
     CHECK_TAKEN,
     UNKNOWN_CHECK,
     UNKNOWN_NODE,
     UNKNOWN_SERVICE,
     Services,
 )
-from catalog.registry.services.values import CheckState, Instance, Node, NodeView, Service, View
+from catalog._registry.services.values import CheckState, Instance, Node, NodeView, Service, View
+from catalog.errors import Refusal
 from tests.catalog.registry.services.steps import (
     Scripted,
     instances,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.members import MemberHealth
-from catalog.node.reconcile import MemberView, reconcile
-from catalog.registry.services.checks import Status
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import Node, Service
+from catalog._members import MemberHealth
+from catalog._node.reconcile import MemberView, reconcile
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import Node, Service
 from tests.catalog.registry.services.steps import Scripted, instances, node_names, undone
 from tests.catalog.stores import Store
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.registry.services.checks import HttpCheck, Status, TtlCheck, worst
-from catalog.registry.services.values import CheckState, Instance, Node, Service, View
+from catalog._registry.services.checks import HttpCheck, Status, TtlCheck, worst
+from catalog._registry.services.values import CheckState, Instance, Node, Service, View
 
 NODE = Node("n1", "10.0.0.1")
 GOOD = CheckState("serfHealth", Status.PASSING)

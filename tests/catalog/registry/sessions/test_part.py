@@ -6,12 +6,12 @@ from copy import deepcopy
 
 import pytest
 
-from catalog.registry.services.checks import Status, TtlCheck
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import CheckState, Node, Service
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.steps import (
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState, Node, Service
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import (
     CreateSession,
     DeregisterService,
     DestroySession,

@@ -5,11 +5,11 @@ from __future__ import annotations
 from random import Random
 
 from quorum import Config
-from quorum.config import tuned
-from quorum.core.effects import Refusal, Refuse
-from quorum.core.events import EntriesApplied, Persisted, Proposed, Received, Recovered
-from quorum.core.messages import AppendEntries, Members, SnapshotMark
-from quorum.core.raft import Raft
+from quorum._config import tuned
+from quorum._core.effects import Refusal, Refuse
+from quorum._core.events import EntriesApplied, Persisted, Proposed, Received, Recovered
+from quorum._core.messages import AppendEntries, Members, SnapshotMark
+from quorum._core.raft import Raft
 from tests.quorum.machine.test_sessions import entries_of
 
 

@@ -1,14 +1,14 @@
-"""quorum.core.extensions.clock: cluster time loses no idle period, and never runs ahead."""
+"""quorum._core.extensions.clock: cluster time loses no idle period, and never runs ahead."""
 
 from __future__ import annotations
 
 from random import Random
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Persist
-from quorum.core.events import PeerStopped, Received, Recovered
-from quorum.core.messages import AppendEntries, Entries, Members, SnapshotMark, TimeoutNow
-from quorum.core.raft import Raft
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import Persist
+from quorum._core.events import PeerStopped, Received, Recovered
+from quorum._core.messages import AppendEntries, Entries, Members, SnapshotMark, TimeoutNow
+from quorum._core.raft import Raft
 
 MEMBERS = Members(voters="abc")
 

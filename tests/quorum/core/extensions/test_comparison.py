@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from quorum.core.events import Digested
-from quorum.core.extensions.comparison import OWN_DIGESTS_MAX
-from quorum.core.messages import Digest
-from quorum.core.state import Difference
+from quorum._core.events import Digested
+from quorum._core.extensions.comparison import OWN_DIGESTS_MAX
+from quorum._core.messages import Digest
+from quorum._core.state import Difference
 
 
 def compare(group, index, states, formats=None):

@@ -6,10 +6,10 @@ from copy import deepcopy
 
 import pytest
 
-from quorum.core.effects import Answer, Refuse, Send
-from quorum.core.events import Proposed, ReadRequested, Received
-from quorum.core.extensions import confirmation
-from quorum.core.messages import AppendEntries, ConfirmLeader, ConfirmReply, Identity, TimeoutNow
+from quorum._core.effects import Answer, Refuse, Send
+from quorum._core.events import Proposed, ReadRequested, Received
+from quorum._core.extensions import confirmation
+from quorum._core.messages import AppendEntries, ConfirmLeader, ConfirmReply, Identity, TimeoutNow
 from tests.simulation.raft.local import digest
 
 TAG = 100

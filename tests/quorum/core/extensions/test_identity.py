@@ -1,4 +1,4 @@
-"""quorum.core.extensions.identity: whose votes and acknowledgements count."""
+"""quorum._core.extensions.identity: whose votes and acknowledgements count."""
 
 from __future__ import annotations
 
@@ -7,10 +7,17 @@ from itertools import count
 import pytest
 from attrs import evolve
 
-from quorum.config import tuned
-from quorum.core.effects import Refusal, Refuse, Report, Role
-from quorum.core.events import MembersProposed, PartReceived, Received, SnapshotArrived
-from quorum.core.messages import AppendEntries, ForwardReply, Identity, Members, NodeId, RequestVote
+from quorum._config import tuned
+from quorum._core.effects import Refusal, Refuse, Report, Role
+from quorum._core.events import MembersProposed, PartReceived, Received, SnapshotArrived
+from quorum._core.messages import (
+    AppendEntries,
+    ForwardReply,
+    Identity,
+    Members,
+    NodeId,
+    RequestVote,
+)
 
 MEMBERS = Members(voters=("a", "b", "c"))
 

@@ -1,10 +1,10 @@
-"""quorum.core.extensions.lineage: the IDs of recovered clusters."""
+"""quorum._core.extensions.lineage: the IDs of recovered clusters."""
 
 from __future__ import annotations
 
-from quorum.core.extensions.lineage import FIRST_INDEX_MAX, first_index_of, recovered_id
-from quorum.core.messages import ID_LENGTH_MAX
-from quorumkit.cluster_ids import succeeds
+from quorum._core.extensions.lineage import FIRST_INDEX_MAX, first_index_of, recovered_id
+from quorum._core.messages import ID_LENGTH_MAX
+from quorumkit._cluster_ids import succeeds
 
 ORIGINAL = "5d41402abc4b2a76"
 

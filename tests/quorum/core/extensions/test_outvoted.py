@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from quorum.core.effects import Answer, Refusal, Refuse, Send
-from quorum.core.events import ReadRequested, Received
-from quorum.core.messages import ReadIndex
+from quorum._core.effects import Answer, Refusal, Refuse, Send
+from quorum._core.events import ReadRequested, Received
+from quorum._core.messages import ReadIndex
 from tests.quorum.core.extensions.test_comparison import compare, elected
 
 

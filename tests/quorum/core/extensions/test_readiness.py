@@ -1,11 +1,11 @@
-"""Tests of quorum.core.extensions.readiness: facts for people and load balancers."""
+"""Tests of quorum._core.extensions.readiness: facts for people and load balancers."""
 
 from __future__ import annotations
 
-from quorum.config import Config, Tuning
-from quorum.core.effects import Refusal, Refuse, Role
-from quorum.core.events import MembersProposed, Proposed, ReadRequested, Recovered
-from quorum.core.messages import Entries, Members, SnapshotMark
+from quorum._config import Config, Tuning
+from quorum._core.effects import Refusal, Refuse, Role
+from quorum._core.events import MembersProposed, Proposed, ReadRequested, Recovered
+from quorum._core.messages import Entries, Members, SnapshotMark
 
 
 def statistics(group, name):

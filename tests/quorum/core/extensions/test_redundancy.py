@@ -1,13 +1,13 @@
-"""quorum.core.extensions.redundancy: the leader says when a failure would stop the cluster."""
+"""quorum._core.extensions.redundancy: the leader says when a failure would stop the cluster."""
 
 from __future__ import annotations
 
 import pytest
 
-from quorum.config import Config, tuned
-from quorum.core.effects import Report
-from quorum.core.events import StateDiscarded
-from quorum.core.extensions.redundancy import REVIEW_SECONDS
+from quorum._config import Config, tuned
+from quorum._core.effects import Report
+from quorum._core.events import StateDiscarded
+from quorum._core.extensions.redundancy import REVIEW_SECONDS
 
 
 def reports(group, event):

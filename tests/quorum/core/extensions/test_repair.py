@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorum.core.effects import Restore, SendSnapshot
-from quorum.core.events import SnapshotArrived, StateDiscarded, TransferRequested
+from quorum._core.effects import Restore, SendSnapshot
+from quorum._core.events import SnapshotArrived, StateDiscarded, TransferRequested
 from tests.quorum.core.extensions.test_comparison import elected
 
 

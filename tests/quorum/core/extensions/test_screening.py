@@ -1,4 +1,4 @@
-"""quorum.core.extensions.screening: no message stops a server, now or after a restart."""
+"""quorum._core.extensions.screening: no message stops a server, now or after a restart."""
 
 from __future__ import annotations
 
@@ -7,14 +7,13 @@ from random import Random
 import pytest
 
 from quorum import Config
-from quorum.codec import pack
-from quorum.config import Tuning
-from quorum.core import messages
-from quorum.core.durability import HELD_MAX
-from quorum.core.effects import Persist, Refusal, Report, Send
-from quorum.core.events import MembersProposed, Proposed, Received, SnapshotArrived
-from quorum.core.extensions.screening import TERM_STEP_MAX
-from quorum.core.messages import (
+from quorum._config import Tuning
+from quorum._core import messages
+from quorum._core.durability import HELD_MAX
+from quorum._core.effects import Persist, Refusal, Report, Send
+from quorum._core.events import MembersProposed, Proposed, Received, SnapshotArrived
+from quorum._core.extensions.screening import TERM_STEP_MAX
+from quorum._core.messages import (
     AppendEntries,
     Entries,
     Identity,
@@ -23,9 +22,10 @@ from quorum.core.messages import (
     SnapshotMark,
     VoteReply,
 )
+from quorum.codec import pack
 from quorum.errors import ProtocolError
 from quorum.net import wire
-from quorum.storage.replay import Replay
+from quorum.storage._replay import Replay
 from tests.simulation.raft.world.bounds import check_collections
 
 LARGEST = (1 << 64) - 1
@@ -75,7 +75,7 @@ def test_a_configuration_that_followers_would_reject_is_refused(group):
 
 def test_empty_commands_are_limited_by_their_number(group, monkeypatch):
     """Otherwise one step could append more entries than one write can hold."""
-    monkeypatch.setattr("quorum.core.state.UNCOMMITTED_ENTRIES_MAX", 10)
+    monkeypatch.setattr("quorum._core.state.UNCOMMITTED_ENTRIES_MAX", 10)
 
     effects = group.step("a", Proposed(98, (b"",) * 10), Proposed(99, (b"",)))
     assert effects[1].reason is Refusal.OVERLOADED

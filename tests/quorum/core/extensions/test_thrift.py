@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Answer, Send
-from quorum.core.events import ReadRequested
-from quorum.core.extensions.thrift import DELAYS_MAX
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import Answer, Send
+from quorum._core.events import ReadRequested
+from quorum._core.extensions.thrift import DELAYS_MAX
 from tests.simulation.raft.world import run
 
 CONFIG = Config(forward=True, tuning=Tuning(thrifty_after=3))

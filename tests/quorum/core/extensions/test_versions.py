@@ -1,4 +1,4 @@
-"""Versions of the state machine (quorum.core.extensions.versions): one entry, the same for all."""
+"""Versions of the state machine (quorum._core.extensions.versions): one entry, the same for all."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from quorum.config import Config, Tuning, tuned
-from quorum.core.effects import Admit, Apply, Refusal, Refuse, SendSnapshot
-from quorum.core.events import NOT_REHEARSED, MembersProposed, Proposed, Recovered, UpgradeProposed
-from quorum.core.extensions.versions import PAUSE_TIMEOUTS
-from quorum.core.messages import (
+from quorum._config import Config, Tuning, tuned
+from quorum._core.effects import Admit, Apply, Refusal, Refuse, SendSnapshot
+from quorum._core.events import NOT_REHEARSED, MembersProposed, Proposed, Recovered, UpgradeProposed
+from quorum._core.extensions.versions import PAUSE_TIMEOUTS
+from quorum._core.messages import (
     VERSION_MAX,
     AppendEntries,
     AppendReply,
@@ -20,7 +20,7 @@ from quorum.core.messages import (
     SnapshotMark,
     read_version,
 )
-from quorum.core.raft import Raft
+from quorum._core.raft import Raft
 from quorum.errors import ProtocolError
 from quorum.net.wire import decode, encode
 

@@ -23,9 +23,9 @@ from __future__ import annotations
 
 from attrs import define, evolve, field
 
-from rumor.config import Config
-from rumor.core.messages import Name
-from rumor.core.state import Due, State
+from rumor._config import Config
+from rumor._core.messages import Name
+from rumor._core.state import Due, State
 from tests.simulation.gossip.host import Mode
 from tests.simulation.gossip.world import World
 

@@ -14,7 +14,7 @@ from statistics import median
 
 from attrs import evolve
 
-from rumor.core.coordinates import ORIGIN, Vivaldi, distance
+from rumor._core.coordinates import ORIGIN, Vivaldi, distance
 from tests.simulation.gossip.scenarios.result import Gate, Result
 
 Truth = Callable[[int, int], float]

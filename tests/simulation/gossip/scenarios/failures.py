@@ -9,10 +9,10 @@ from __future__ import annotations
 from random import Random
 from statistics import median
 
-from rumor.config import Config
-from rumor.core.effects import Failed, Notification
-from rumor.core.messages import Name
-from rumor.core.suspicion import suspicion_time
+from rumor._config import Config
+from rumor._core.effects import Failed, Notification
+from rumor._core.messages import Name
+from rumor._core.suspicion import suspicion_time
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
 from tests.simulation.gossip.world import World

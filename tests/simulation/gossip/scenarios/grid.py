@@ -11,7 +11,7 @@ from random import Random
 from statistics import mean
 from typing import TypeAlias
 
-from rumor.core.effects import Failed, Notification, Suspected
+from rumor._core.effects import Failed, Notification, Suspected
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.report import quantile
 from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells

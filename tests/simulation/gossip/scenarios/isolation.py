@@ -14,8 +14,8 @@ from random import Random
 
 from attrs import define, field, frozen
 
-from rumor.core.effects import Failed, Joined, Notification, Recovered, Suspected
-from rumor.core.messages import Name
+from rumor._core.effects import Failed, Joined, Notification, Recovered, Suspected
+from rumor._core.messages import Name
 from tests.simulation.gossip.host import Host, Mode
 from tests.simulation.gossip.report import quantile
 from tests.simulation.gossip.scenarios.partition import is_whole

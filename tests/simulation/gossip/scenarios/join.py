@@ -11,7 +11,7 @@ from itertools import product
 from math import inf
 from random import Random
 
-from rumor.core.messages import Health, Name
+from rumor._core.messages import Health, Name
 from tests.simulation.gossip.report import quantile
 from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
 from tests.simulation.gossip.world import World

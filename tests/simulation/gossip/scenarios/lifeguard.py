@@ -10,8 +10,8 @@ the paper's agents where ours do more: updates wait for the next round of gossip
 probes, members carry as much metadata, and exchanges are as rare. Each draw of C, D and I is run in
 every arm with the same blocked members, so that arms are compared on equal terms.
 
-What we add to the papers (:mod:`rumor.core.isolation`) is switched off. One difference remains:
-a punctual probe of a dead member does not worsen local health (:mod:`rumor.core.awareness`).
+What we add to the papers (:mod:`rumor._core.isolation`) is switched off. One difference remains:
+a punctual probe of a dead member does not worsen local health (:mod:`rumor._core.awareness`).
 
 The paper runs the whole grid of C x D x I ten times, 4,320 runs of each arm. Here a seed is a
 balanced part of the grid, 18 cells by a fixed pattern (:func:`cells`): each C twice, with a short
@@ -28,9 +28,9 @@ from typing import Any
 
 from attrs import astuple, evolve, frozen
 
-from rumor.config import Config, Tuning
-from rumor.core.effects import Failed, Notification
-from rumor.core.messages import Name
+from rumor._config import Config, Tuning
+from rumor._core.effects import Failed, Notification
+from rumor._core.messages import Name
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.scenarios.blocking import Blocked
 from tests.simulation.gossip.scenarios.papers import rules_of_the_papers

@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from rumor.core import isolation, updates
-from rumor.core.members import supersedes
-from rumor.core.messages import Dead, Health, Peer, Suspect
-from rumor.core.state import State
+from rumor._core import isolation, updates
+from rumor._core.members import supersedes
+from rumor._core.messages import Dead, Health, Peer, Suspect
+from rumor._core.state import State
 from tests.simulation.gossip.world import World
 
 
 @contextmanager
 def rules_of_the_papers(world: World) -> Iterator[None]:
-    """Switch off what :mod:`rumor.core.isolation` adds to SWIM and Lifeguard, in this process."""
+    """Switch off what :mod:`rumor._core.isolation` adds to SWIM and Lifeguard, in this process."""
     replace_record, suspect = updates.replace_record, updates._on_suspect
 
     def spread_change(state: State, peer: Peer, **_: Any) -> None:

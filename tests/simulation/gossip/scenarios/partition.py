@@ -12,8 +12,8 @@ from random import Random
 
 from attrs import evolve
 
-from rumor.config import Config
-from rumor.core.messages import Health
+from rumor._config import Config
+from rumor._core.messages import Health
 from tests.simulation.gossip.report import quantile
 from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
 from tests.simulation.gossip.world import World

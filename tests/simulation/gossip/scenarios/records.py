@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from catalog.node.gossip_services.records import Published
-from catalog.registry.services.checks import TtlCheck
-from catalog.registry.services.values import CheckState, Service
-from rumor.core import records as rules
-from rumor.core.events import PublishRequested
-from rumor.core.record_set import RecordSet, record_size
-from rumor.core.state import State
+from catalog._node.gossip_services.records import Published
+from catalog._registry.services.checks import TtlCheck
+from catalog._registry.services.values import CheckState, Service
+from rumor._core import records as rules
+from rumor._core.events import PublishRequested
+from rumor._core.record_set import RecordSet, record_size
+from rumor._core.state import State
 from tests.simulation.gossip.scenarios.result import Gate, Result
 from tests.simulation.gossip.world import World
 

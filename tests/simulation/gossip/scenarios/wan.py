@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from random import Random
 
-from rumor.config import Config
-from rumor.core.effects import Failed, Notification, Suspected
+from rumor._config import Config
+from rumor._core.effects import Failed, Notification, Suspected
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.scenarios.result import Gate, Result
 from tests.simulation.gossip.world import World

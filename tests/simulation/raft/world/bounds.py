@@ -10,12 +10,12 @@ from functools import cache
 
 from attrs import fields
 
-from quorum.config import catch_up_bytes_max
-from quorum.core.durability import HELD_MAX
-from quorum.core.extensions.backlog import ENTRY_BYTES
-from quorum.core.forwarding import SEEN_FORWARDS_MAX
-from quorum.core.raft import APPLY_AHEAD_MAX, Raft
-from quorum.core.state import UNCOMMITTED_ENTRIES_MAX, State
+from quorum._config import catch_up_bytes_max
+from quorum._core.durability import HELD_MAX
+from quorum._core.extensions.backlog import ENTRY_BYTES
+from quorum._core.forwarding import SEEN_FORWARDS_MAX
+from quorum._core.raft import APPLY_AHEAD_MAX, Raft
+from quorum._core.state import UNCOMMITTED_ENTRIES_MAX, State
 from tests.simulation.raft.world.invariants import Violation
 
 WARNING_KINDS_MAX = 8

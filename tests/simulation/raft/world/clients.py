@@ -19,12 +19,12 @@ from typing import Any
 
 from attrs import Factory, define
 
-from quorum.core.effects import Admit, Refusal, Refuse
-from quorum.core.events import Event, Proposed, ReadRequested, Tag
-from quorum.core.messages import Index, NodeId, Term
-from quorum.machine.session_requests import command_request, open_request
-from quorum.machine.sessions import EXPIRED
-from quorum.machine.state_machine import Failed, StateMachine
+from quorum._core.effects import Admit, Refusal, Refuse
+from quorum._core.events import Event, Proposed, ReadRequested, Tag
+from quorum._core.messages import Index, NodeId, Term
+from quorum._machine.session_requests import command_request, open_request
+from quorum._machine.sessions import EXPIRED
+from quorum._machine.state_machine import Failed, StateMachine
 from tests.simulation.raft.world.invariants import Violation
 from tests.simulation.raft.world.linearizability import Operation
 from tests.simulation.raft.world.machines import Workload

@@ -12,7 +12,7 @@ from random import Random
 
 from attrs import frozen
 
-from quorum.config import Config, tuned
+from quorum._config import Config, tuned
 
 TIMED = (
     "crash",

@@ -28,7 +28,7 @@ from typing import Any
 
 from attrs import Factory, define
 
-from quorum.core.effects import (
+from quorum._core.effects import (
     Apply,
     Effect,
     Persist,
@@ -39,7 +39,7 @@ from quorum.core.effects import (
     SendSnapshot,
     Snapshot,
 )
-from quorum.core.messages import (
+from quorum._core.messages import (
     AppendReply,
     ConfirmReply,
     Entries,
@@ -53,8 +53,8 @@ from quorum.core.messages import (
     Term,
     VoteReply,
 )
-from quorum.core.raft import Statistics
-from quorum.testing.differences import describe_difference
+from quorum._core.raft import Statistics
+from quorum.testing._differences import describe_difference
 from tests.simulation.raft.world.logs import Chain, Ledger, Log, View, is_quorum
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
@@ -364,7 +364,7 @@ class Invariants:
         changed = {server for server, _ in {*old.server_ids} ^ {*new.server_ids}}
         adds_disks = old.joint and bool(changed) and changed.isdisjoint(old.outgoing)
         if old == new and (commit == 0 or adds_disks):
-            return  # the two exceptions of `quorum.core.extensions.identity`
+            return  # the two exceptions of `quorum._core.extensions.identity`
         self.counts["disk replaced"] += old == new and len(new.server_ids) < len(old.server_ids)
         if commit < before[0] or (entry is not None and entry[0] != view.term):
             raise Violation("Configuration", f"{name} changes members with {commit} committed")

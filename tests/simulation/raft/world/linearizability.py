@@ -1,7 +1,7 @@
 """Checks that histories of lists, to which unique values are appended, are linearizable.
 
 The lists are those of `tests.simulation.raft.world.machines.Lists`. Different lists are
-independent, so each is searched by itself; `quorum.testing.linearizability` has the search.
+independent, so each is searched by itself; `quorum.testing._linearizability` has the search.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from attrs import frozen
 
-from quorum.testing.linearizability import Values, explained
+from quorum.testing._linearizability import Values, explained
 
 
 @frozen

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from attrs import Factory, define, field
 
-from quorum.core.effects import Role
-from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Index, Kind, Members, NodeId, SnapshotMark, Term
+from quorum._core.effects import Role
+from quorum._core.events import Recovered
+from quorum._core.messages import Entries, Index, Kind, Members, NodeId, SnapshotMark, Term
 
 Chain = int
 """Hash of an entry and all before it. Compared within one run only; it never leaves it."""

@@ -14,10 +14,10 @@ from typing import Any
 
 from attrs import frozen
 
-from quorum.core.messages import Entry
-from quorum.machine.session_requests import MAGIC, Request, parse
-from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import CommandMachine, StateMachine
+from quorum._core.messages import Entry
+from quorum._machine.session_requests import MAGIC, Request, parse
+from quorum._machine.sessions import Sessions
+from quorum._machine.state_machine import CommandMachine, StateMachine
 
 KEY_LIFE = 24
 """Operations on one list before clients move on to a new one; bounds the linearizability search."""

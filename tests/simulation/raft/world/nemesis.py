@@ -10,8 +10,8 @@ from itertools import combinations
 
 from attrs import define, evolve
 
-from quorum.core.events import Event, MembersProposed, ReadRequested, Received, TransferRequested
-from quorum.core.messages import Forward, Kind, Members, NodeId
+from quorum._core.events import Event, MembersProposed, ReadRequested, Received, TransferRequested
+from quorum._core.messages import Forward, Kind, Members, NodeId
 from quorum.storage import new_server_id
 from tests.simulation.raft.world.faults import Faults
 from tests.simulation.raft.world.logs import Log, is_quorum

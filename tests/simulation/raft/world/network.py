@@ -13,7 +13,7 @@ from random import Random
 
 from attrs import Factory, define
 
-from quorum.core.messages import NodeId
+from quorum._core.messages import NodeId
 from tests.simulation.raft.world.faults import Faults
 
 

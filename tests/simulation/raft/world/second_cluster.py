@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from random import Random
 
-from quorum.core.effects import Persist, Send
-from quorum.core.events import Event, Persisted, Proposed, Received, Recovered
-from quorum.core.messages import AppendEntries, NodeId, RequestVote, SnapshotMark
-from quorum.core.raft import Raft
+from quorum._core.effects import Persist, Send
+from quorum._core.events import Event, Persisted, Proposed, Received, Recovered
+from quorum._core.messages import AppendEntries, NodeId, RequestVote, SnapshotMark
+from quorum._core.raft import Raft
 from quorum.storage import new_server_id
 from tests.simulation.raft.world.node import Node
 from tests.simulation.raft.world.world import World

@@ -13,9 +13,18 @@ from typing import TypeAlias
 
 from attrs import Factory, define, frozen
 
-from quorum.core.effects import Persist, Trim
-from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Index, Kind, Members, NodeId, ServerId, SnapshotMark, Term
+from quorum._core.effects import Persist, Trim
+from quorum._core.events import Recovered
+from quorum._core.messages import (
+    Entries,
+    Index,
+    Kind,
+    Members,
+    NodeId,
+    ServerId,
+    SnapshotMark,
+    Term,
+)
 
 
 @frozen
@@ -64,7 +73,7 @@ class SimulatedDisk:
 
     @property
     def is_founded(self) -> bool:
-        """See `quorum.core.log.Log.is_founded`."""
+        """See `quorum._core.log.Log.is_founded`."""
         return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 
     def term_at(self, index: Index) -> Term | None:

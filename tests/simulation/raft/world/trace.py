@@ -13,10 +13,10 @@ from typing import Any, TypeAlias
 
 from attrs import define, field, fields, frozen, has
 
-from quorum.core.effects import Effect, Role
-from quorum.core.events import Event
-from quorum.core.messages import Entries, Index, Members, Message, NodeId, Term
-from quorum.core.raft import Statistics
+from quorum._core.effects import Effect, Role
+from quorum._core.events import Event
+from quorum._core.messages import Entries, Index, Members, Message, NodeId, Term
+from quorum._core.raft import Statistics
 
 
 @frozen

@@ -19,13 +19,13 @@ from random import Random
 
 from attrs import define
 
-from quorum.config import Config
-from quorum.core.effects import Role
-from quorum.core.messages import Members, Term
-from quorum.machine.state_machine import StateMachine
-from quorum.testing.determinism import CAUSES, state_bytes
-from quorum.testing.differences import describe_difference
-from quorum.testing.linearizability import TooHard
+from quorum._config import Config
+from quorum._core.effects import Role
+from quorum._core.messages import Members, Term
+from quorum._machine.state_machine import StateMachine
+from quorum.testing._determinism import CAUSES, state_bytes
+from quorum.testing._differences import describe_difference
+from quorum.testing._linearizability import TooHard
 from tests.simulation.raft.world.clients import Call, Client, Outcome, Session
 from tests.simulation.raft.world.faults import Faults, Pace, draw_config
 from tests.simulation.raft.world.invariants import Violation

@@ -1,7 +1,7 @@
 """The discrete-event simulation of servers, disks and the network.
 
 Everything random comes from one generator, everything timed from one queue, so a seed decides the
-whole run. The servers are real cores (`quorum.core.raft.Raft`); the world is their driver, and does
+whole run. The servers are real cores (`quorum.core.Raft`); the world is their driver, and does
 with each effect what a driver does: writes go to a disk that takes time, messages through the real
 wire format to an unreliable network, entries to a machine that lags behind.
 
@@ -19,8 +19,8 @@ from typing import Any
 
 from attrs import evolve
 
-from quorum.config import Config
-from quorum.core.effects import (
+from quorum._config import Config
+from quorum._core.effects import (
     Admit,
     Announce,
     Answer,
@@ -34,7 +34,7 @@ from quorum.core.effects import (
     Snapshot,
     Trim,
 )
-from quorum.core.events import (
+from quorum._core.events import (
     Compacted,
     EntriesApplied,
     Event,
@@ -46,7 +46,7 @@ from quorum.core.events import (
     SnapshotArrived,
     SnapshotSent,
 )
-from quorum.core.messages import (
+from quorum._core.messages import (
     AppendEntries,
     Entries,
     Forward,
@@ -61,8 +61,8 @@ from quorum.core.messages import (
     Term,
     read_version,
 )
-from quorum.core.raft import Raft
-from quorum.machine.state_machine import (
+from quorum._core.raft import Raft
+from quorum._machine.state_machine import (
     SnapshotData,
     restore_bytes,
     resume_version,
@@ -368,7 +368,7 @@ class World:
             self._arrivals[run] = self.now + delay
 
     def _deliver_part(self, sender: Node, node: Node) -> None:
-        """Tell both ends that a large message is arriving, as `quorum.net.connection` does."""
+        """Tell both ends that a large message is arriving, as `quorum.net._connection` does."""
         if not (node.up and self.network.open(sender.id, node.id)):
             return
         self.counts["message in parts"] += 1

@@ -26,7 +26,7 @@ from itertools import permutations
 
 from attrs import define, field
 
-from rumor.core.messages import Health
+from rumor._core.messages import Health
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.network import address_of
 from tests.simulation.registry.site import Site

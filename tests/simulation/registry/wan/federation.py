@@ -22,9 +22,9 @@ from attrs import define, evolve
 
 import rumor
 from catalog import AgentConfig, CatalogError
-from catalog.cluster.membership import Membership
-from catalog.wan.route import Wan
-from quorumkit.addresses import format_address
+from catalog._cluster.membership import Membership
+from catalog._wan.route import Wan
+from quorumkit._addresses import format_address
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

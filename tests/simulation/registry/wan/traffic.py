@@ -14,7 +14,7 @@ from attrs import frozen
 
 import quorum
 import rumor
-from catalog.config.agent import AgentConfig
+from catalog._config.agent import AgentConfig
 from tests.simulation.registry.chaos import quiet
 from tests.simulation.registry.invariants import Invariants
 from tests.simulation.registry.loops import deterministic

@@ -10,9 +10,9 @@ import trio
 from attrs import define, field
 
 from catalog import Catalog, CatalogError, Registry, Unavailable
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
-from rumor.core.effects import Failed
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
+from rumor._core.effects import Failed
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.site import Agent, Site
 from tests.simulation.registry.wan.borders import Borders, Fate

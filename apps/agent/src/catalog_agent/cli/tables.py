@@ -1,7 +1,7 @@
 """`catalog table`: the rows of the tables that an application has declared.
 
 This program does not have the classes of the rows. So it shows them as they are sent, by the names
-of their fields. See `catalog.registry.listing` for the permissions.
+of their fields. See `catalog._registry.listing` for the permissions.
 """
 
 from __future__ import annotations

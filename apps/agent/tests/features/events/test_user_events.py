@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 import rumor
-from catalog.callers import UNRESTRICTED
+from catalog._callers import UNRESTRICTED
 from catalog.errors import Unavailable
 from catalog_agent.features.events.user_events import UserEvents
-from rumor.trio.memory import MemoryNetwork
+from rumor._trio.memory import MemoryNetwork
 
 
 async def test_an_agent_that_has_left_fires_no_event() -> None:

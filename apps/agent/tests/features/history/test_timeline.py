@@ -9,11 +9,11 @@ import pytest
 
 import quorum
 from catalog import HttpCheck, Node, Refused, Service, Status, TtlCheck
-from catalog.registry.keys.part import Keys
-from catalog.registry.services.part import Services
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
-from catalog.registry.steps import DeregisterService
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import DeregisterService
 from catalog_agent.features.history import History, HistoryKind, PastInstance, Problem, part
 from catalog_agent.features.history.part import Leader, latest
 from tests.catalog.registry.steps import undo

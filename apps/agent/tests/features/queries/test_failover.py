@@ -11,12 +11,12 @@ import trio
 from attrs import define, field
 
 from catalog import Consistency, ReadOptions
-from catalog.callers import UNRESTRICTED
+from catalog._callers import UNRESTRICTED
+from catalog._members import Member, MemberHealth, Role
+from catalog._registry.calls import Reply
+from catalog._registry.services.values import Instance, Node, Service
+from catalog._wan.view import Datacenter, WanServer
 from catalog.errors import NoPath
-from catalog.members import Member, MemberHealth, Role
-from catalog.registry.calls import Reply
-from catalog.registry.services.values import Instance, Node, Service
-from catalog.wan.view import Datacenter, WanServer
 from catalog_agent.features.queries import (
     Failover,
     PreparedQuery,

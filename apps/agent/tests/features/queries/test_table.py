@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from catalog import Node, Refusal, Service, Status
-from catalog.registry.coordinates import Coordinate, Coordinates
-from catalog.registry.services.part import Services
-from catalog.registry.services.values import CheckState
-from catalog.registry.sessions.part import Sessions
-from catalog.registry.sessions.values import SessionRecord
+from catalog._registry.coordinates import Coordinate, Coordinates
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import SessionRecord
 from catalog_agent.features.queries import PreparedQuery, Queries, QueryService, Template
 from tests.catalog.registry.services.steps import refusal
 from tests.catalog.stores import Store

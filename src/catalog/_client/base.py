@@ -1,0 +1,178 @@
+"""The calls that every registry has, for an agent in this process and for one in another process.
+
+worker = await catalog.do(Gpus.claim, "h100", job="train")
+workers = await catalog.read(Gpus.free, "h100")
+async for free in catalog.watch(Gpus.free, "h100"): ...
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from copy import copy
+from pathlib import Path
+from random import Random
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
+
+import trio
+
+from catalog._client.keep import ExclusiveRow, KeepCommand, KeptRow
+from catalog._config.agent import DATACENTER
+from catalog._port.offers import AgentCall, Method, call_of
+from catalog._registry.calls import Reply
+from catalog._servers.options import ReadOptions
+from catalog._servers.servers import Results, Servers
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class AgentAccess(Protocol):
+    """The way to one agent and its servers: a `RunningNode`, or a connection to one."""
+
+    nursery: trio.Nursery
+    """For background tasks, which end with the agent or the connection."""
+    random: Random
+    """The source of all random decisions."""
+    servers: Servers
+    is_remote: bool
+    """True if this process can go on while its agent is restarted."""
+
+    def default_token(self) -> str:
+        """Return the secret for the calls that have none."""
+
+    def answer(self, call: AgentCall) -> Awaitable[Any]:
+        """Return the agent's result."""
+
+
+class BaseCatalog:
+    """Calls the methods of a registry's replicated class, and those that its agent offers.
+
+    Calls raise `Unavailable`, or a subclass of it, when nothing was done and a retry is safe, and
+    `Indeterminate` when a write may or may not have happened; see `catalog.errors`.
+    """
+
+    def __init__(self, access: AgentAccess) -> None:
+        self._access, self._token, self._datacenter = access, "", ""
+        self.nursery, self.random, self.is_remote = access.nursery, access.random, access.is_remote
+
+    def at(self, datacenter: str) -> Self:
+        """Return the registry of another data centre, with the same methods.
+
+        Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
+        raise `NoPath` if no server there is known or can be reached.
+        """
+        if not isinstance(datacenter, str) or (datacenter and not DATACENTER.fullmatch(datacenter)):
+            raise ValueError(f"{datacenter!r:.100} is not the name of a data centre")
+        other = copy(self)
+        other._datacenter = datacenter  # noqa: SLF001 - its own class
+        return other
+
+    def with_token(self, secret: str) -> Self:
+        """Return the same registry for the holder of an access token.
+
+        See docs/registries/access-control.md.
+        """
+        other = copy(self)
+        other._token = secret  # noqa: SLF001 - its own class
+        return other
+
+    async def do(
+        self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Apply a command of the registry, or of one of its parts, exactly once; return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later. The errors
+        are those of `quorum.Client.do`.
+        """
+        return await self._servers.do(command, *args, **kwargs)
+
+    async def read(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Return the result of a method that changes nothing. It has all earlier writes."""
+        return await self._servers.read(query, *args, **kwargs)
+
+    async def look(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Like `read`, but stale: any server answers at once, also without a leader."""
+        result, _age = await self._servers.look_with_age(query, *args, **kwargs)
+        return result
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Results[T]:
+        """Iterate over the results of `read`: the present one, and each later one that differs.
+
+        Of several quick changes only the last may be seen. While no server answers, the iterator
+        waits, and its `connected` is false.
+        """
+        return self._servers.watch(query, *args, **kwargs)
+
+    async def query(
+        self,
+        options: ReadOptions,
+        query: Callable[Concatenate[Any, P], Reply[T]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Reply[T]:
+        """Read with Consul's options: stale, cached, or waiting until the index has risen."""
+        return await self._servers.query(options, query, *args, **kwargs)
+
+    @asynccontextmanager
+    async def keep(
+        self, command: KeepCommand[T], row: T, *, exclusive: bool = False
+    ) -> AsyncIterator[KeptRow[T]]:
+        """Write a row of a `KeptTable`, renew it while the block runs, and remove it at the end.
+
+        async with catalog.keep(Gpus.offer, Worker("w1", "h100")) as kept:
+            await serve()
+
+        The command gets the row and a `Holder`, and passes both to `KeptTable.hold`. The block
+        begins when it has done so; until then it waits, and logs why. It outlasts any outage, and
+        writes the row again if that is gone; `kept.lost` says whether it may be. Blocks with the
+        same key share the row, as the workers of a web server do: each writes it at its start, and
+        the last one removes it.
+
+        With `exclusive`, the block waits until no other has the key, and ends if the row is lost.
+
+        Raises:
+            Refused: the command has refused the row.
+            RowLost: an exclusive block was cancelled, because its row may be gone.
+
+        """
+        # A lease needs trio's clock, so it is not made in the thread that calls a facade's `keep`.
+        kept = (ExclusiveRow if exclusive else KeptRow)(lambda: self._servers, command, row)
+        async with kept.block(self.nursery, self.random):
+            yield kept
+
+    async def call(self, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a method that the agent itself offers, such as those in `catalog.operator`."""
+        token = self._token or self._access.default_token()
+        result: T = await self._access.answer(
+            call_of(method, args, kwargs, token, self._datacenter)
+        )
+        return result
+
+    async def backup(self, path: str | Path) -> int:
+        """Save the registry to a file on this machine; return the index of its last log entry.
+
+        The file has all writes that were acknowledged before this call, and all secrets, so only
+        its owner may read it. `quorum backup restore` starts a cluster from it. It replaces an
+        existing file only when it is complete. Raises `OSError`, and the errors of a read.
+
+        Raises:
+            FileExistsError: the file is the backup of another cluster; the new one is beside it.
+
+        """
+        return await self._servers.backup(path)
+
+    @property
+    def _servers(self) -> Servers:
+        servers = self._access.servers
+        token = self._token or self._access.default_token()
+        return Servers(
+            servers.routes, servers.copies, servers.registry_type, token, self._datacenter
+        )

@@ -1,0 +1,261 @@
+"""The side of the process in `keep`; `catalog._registry.kept` has that of the servers.
+
+A block counts its row as lost a little before it can expire; see `catalog._client.renewal`. An
+exclusive block then ends. Any other goes on renewing, and writes its row again if that is gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import (
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
+from functools import partial
+from logging import INFO, WARNING
+from math import inf
+from random import Random
+from typing import Any, Final, Generic, TypeAlias, TypeVar
+from uuid import uuid4
+
+import trio
+from attrs import evolve
+
+from catalog._client.renewal import PAUSE_SECONDS, RELEASE_SECONDS, Renewal, release_soon
+from catalog._log import log_event
+from catalog._registry.kept import NOT_HELD, Holder, Holders, RowHeld
+from catalog._servers.servers import Servers
+from catalog.errors import (
+    CatalogError,
+    Indeterminate,
+    PermissionDenied,
+    Refused,
+    RowLost,
+    Unavailable,
+)
+from quorumkit._backoff import pauses
+from quorumkit._leased import Leased
+from quorumkit._nursery import background_task
+from quorumkit._outage import Outage
+
+Row = TypeVar("Row")
+
+KeepCommand: TypeAlias = Callable[[Any, Row, Holder], object]
+"""A command that passes a row and a holder to `KeptTable.hold`."""
+
+RENEW_SHARE: Final = 0.25
+"""The part of its time to live after which a row is renewed."""
+SAFE_SHARE: Final = 0.9
+"""The part of the time to live for which a holder relies on a renewal. The rest allows for clocks
+that run at different speeds, and for the block to end."""
+REMOVED: Final = "it has expired, or a command has removed it"
+ENDED: Final = "its block or its connection has ended"
+
+
+class KeptRow(Generic[Row]):
+    """A row that this program holds; `keep` gives it to its block."""
+
+    def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
+        self.key = ""
+        self._servers, self._command, self._row = servers, command, row
+        self._holder = Holder(uuid4().hex)
+        self._ttl, self._lease, self._reason = inf, Leased(-inf), ""
+        renew = partial(self._change_hold, Holders.renew)
+        self._renewal = Renewal(self._name, renew, self._extend, RENEW_SHARE)
+        self._renewing = trio.CancelScope()
+        self._block_ended = trio.Event()
+
+    def seconds_left(self) -> float:
+        """Return the time for which the row will not expire, even without another renewal."""
+        return self._lease.seconds_left()
+
+    @property
+    def lost(self) -> str:
+        """The reason why the row may be gone at present; empty while it is kept."""
+        if self.seconds_left():
+            return ""
+        reason = self._reason or f"it was not renewed in time: {self._renewal.problem}"
+        return f"row {self.key!r} of {self._command.__qualname__} is not kept; {reason}"
+
+    def check(self) -> None:
+        """Raise `RowLost` while the row is `lost`. An exclusive block in a thread needs this."""
+        if lost := self.lost:
+            raise RowLost(lost)
+
+    async def wait_lost(self) -> None:
+        """Wait until the row is lost for good. This suits a block that has nothing else to do."""
+        await self._block_ended.wait()
+
+    async def put(self, row: Row) -> None:
+        """Replace the row, with the block's command. Raises the errors of `do`.
+
+        Raises:
+            RowLost: the row is `lost` at present, and was not changed.
+            ValueError: the new row has another key.
+
+        """
+        self.check()
+        try:
+            await self._write(row, begins=False)
+        except Refused as refused:
+            if refused.code != NOT_HELD:
+                raise
+            self._lose(REMOVED)
+            raise RowLost(self.lost) from None
+        self._row = row
+
+    @asynccontextmanager
+    async def block(self, nursery: trio.Nursery, random: Random) -> AsyncIterator[KeptRow[Row]]:
+        """Keep the row during a block; see `BaseCatalog.keep`."""
+        try:
+            sent = await self._take(random)
+            async with background_task(nursery, partial(self._keep, sent, random)):
+                with self._guarded():
+                    yield self
+        finally:
+            is_lost = self._holder.exclusive and bool(self.lost)
+            self._lose(ENDED)
+            self._block_ended.set()
+            # An exclusive block in another thread may still run, and nobody else must get the row
+            # before its time is over.
+            if not (isinstance(self, Leased) and self.is_used_elsewhere):
+                await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
+
+    @property
+    def _name(self) -> str:
+        return f"a row of {self._command.__qualname__}"
+
+    def _guarded(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def _extend(self, sent: float) -> None:
+        self._lease, self._reason = Leased(sent + SAFE_SHARE * self._ttl), ""
+
+    def _lose(self, reason: str) -> None:
+        self._reason = reason
+        self._lease.end()
+        self._renewing.cancel()
+
+    async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
+        """Renew or release the hold. With access control that is denied once it has ended."""
+        try:
+            return await self._servers().do(command, self._holder.id)
+        except PermissionDenied:
+            if await self._servers().read(Holders.find, self._holder.id) is not None:
+                raise
+            return False
+
+    async def _write(self, row: Row, *, begins: bool) -> None:
+        self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=begins)
+        await self._servers().do(self._command, row, self._holder)
+
+    async def _keep(self, sent: float, random: Random) -> None:
+        """Renew the row, and write it again whenever the servers have lost it."""
+        try:
+            while True:
+                with self._renewing:
+                    await self._renewal.run(self._ttl, sent)
+                self._lose(REMOVED)
+                if self._holder.exclusive:
+                    return
+                sent = await self._take_again(random)
+        finally:
+            self._lose(ENDED)
+
+    async def _take_again(self, random: Random) -> float:
+        outage = Outage()
+        while True:
+            if outage.failed(self._reason, trio.current_time()):
+                text = "%(reason)s. This program writes it again"
+                log_event(WARNING, "row_lost", text, reason=self.lost)
+            try:
+                return await self._take(random)
+            except (CatalogError, Refused) as error:  # a rule or a permission may change again
+                self._reason = str(error)
+                await trio.sleep(RENEW_SHARE * self._ttl)
+
+    async def _take(self, random: Random) -> float:
+        """Write the row, as soon as that is possible; return the time at which it was sent."""
+        outage, pause = Outage(), pauses(*PAUSE_SECONDS, random)
+        while True:
+            sent, rival = trio.current_time(), ""
+            try:
+                if await self._begin(sent):
+                    if outage.ended():
+                        log_event(WARNING, "row_held", "row %(key)r is held now", key=self.key)
+                    return sent
+                problem = "the servers answer slowly"
+            except RowHeld as held:
+                problem, rival = f"another process holds it ({held.detail})", held.rival
+            except (Unavailable, Indeterminate) as error:
+                problem = str(error)
+            if outage.failed(problem, trio.current_time()):
+                text = "waiting for %(row)s: %(reason)s"
+                log_event(WARNING, "row_waits", text, row=self._name, reason=problem)
+            await trio.sleep(next(pause))
+            if rival:
+                await self._wait_for_end_of(rival)
+
+    async def _begin(self, sent: float) -> bool:
+        """Write the row and hold it; return false if too little of its first period is left."""
+        await self._write(self._row, begins=True)
+        hold = await self._servers().read(Holders.find, self._holder.id)
+        seconds = trio.current_time() - sent
+        if hold is None and seconds < PAUSE_SECONDS[1]:
+            name = self._command.__qualname__
+            raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
+        if hold is None or seconds > 2 * RENEW_SHARE * hold.ttl:
+            return False
+        self.key, self._ttl, self._renewing = hold.key, hold.ttl, trio.CancelScope()
+        self._extend(sent)
+        return True
+
+    async def _wait_for_end_of(self, rival: str) -> None:
+        """Wait without writing, so that the log does not fill."""
+        with suppress(Unavailable):
+            async for exists in self._servers().watch(Holders.exists, rival):
+                if not exists:
+                    return
+
+    async def _release(self) -> None:
+        """Go on through an outage, after which the next block would wait for this one's hold."""
+        while True:
+            try:
+                await self._change_hold(Holders.release)
+            except (Unavailable, Indeterminate):
+                await trio.sleep(PAUSE_SECONDS[1])
+                continue
+            except CatalogError as error:
+                text = "row %(key)r stays until it expires: %(error)s"
+                log_event(INFO, "row_not_released", text, key=self.key, error=str(error))
+            return
+
+
+class ExclusiveRow(Leased, KeptRow[Row]):
+    """A row with one holder. Its loss is final, and cancels the block."""
+
+    def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
+        Leased.__init__(self, inf)
+        KeptRow.__init__(self, servers, command, row)
+        self._holder = evolve(self._holder, exclusive=True)
+        self._scope = trio.CancelScope()
+
+    @contextmanager
+    def _guarded(self) -> Iterator[None]:
+        with self._scope:
+            yield
+        self.check()
+
+    def _extend(self, sent: float) -> None:
+        if self.seconds_left():
+            self.deadline = self._scope.deadline = sent + SAFE_SHARE * self._ttl
+
+    def _lose(self, reason: str) -> None:
+        if self.seconds_left():
+            self._reason = reason
+        self.end()
+        self._scope.cancel()
+        self._renewing.cancel()

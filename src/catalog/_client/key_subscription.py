@@ -1,0 +1,43 @@
+"""The subscription to the keys under a prefix."""
+
+from __future__ import annotations
+
+from catalog._client.base import BaseCatalog
+from catalog._client.subscriptions import BaseSubscription
+from catalog._registry.calls import Reply
+from catalog._registry.keys.part import Keys
+from catalog._registry.keys.values import KeyChange, KeyValue
+from catalog._registry.services.values import ChangeKind
+from catalog._servers.options import ReadOptions
+
+
+class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange]):
+    """An asynchronous iterator over the keys under a prefix: all of them, then each change.
+
+    Of several changes of a key since the last answer only the last one is reported. A later tuple
+    of all keys replaces everything before it.
+    """
+
+    def __init__(self, prefix: str, catalog: BaseCatalog) -> None:
+        super().__init__(f"keys under {prefix!r}", catalog.random)
+        self.prefix, self._catalog = prefix, catalog
+
+    @property
+    def view(self) -> tuple[KeyValue, ...]:
+        """The last known keys, sorted; none before the first answer. It never goes back in time."""
+        return self._rows
+
+    async def _fetch(self, options: ReadOptions) -> Reply[tuple[KeyValue, ...]]:
+        return await self._catalog.query(options, Keys.tree, self.prefix)
+
+    def _key_of(self, row: KeyValue) -> str:
+        return row.key
+
+    def _present(self, changes: list[tuple[ChangeKind, KeyValue]]) -> list[KeyChange]:
+        found = [
+            KeyChange(self.index, row.key, None)
+            if kind is ChangeKind.REMOVED
+            else KeyChange(row.modify_index, row.key, row)
+            for kind, row in changes
+        ]
+        return sorted(found, key=lambda change: (change.index, change.key))

@@ -1,0 +1,364 @@
+"""Sessions that are kept alive, and the locks, semaphores and elections that depend on them.
+
+A session is renewed as long as its `with` block runs. One TTL after the last successful renewal was
+sent, the session may have ended, and the block is cancelled with `SessionLost`; see
+`catalog._client.renewal`.
+
+Locks are keys that a session holds:
+
+* a lock is one key;
+* a semaphore of size n is n keys under a prefix; each holder has one of them;
+* the leader of an election holds its key, and the key's value says who that is.
+
+A process that was paused does not notice that it has lost a lock. Fencing tokens protect against
+that: they grow with each holder, and the protected resource refuses a lower one than it has seen.
+
+The servers know sessions only. Several tasks of one session could therefore acquire the same key:
+`LiveSession` reserves each key for one task at a time.
+
+Waiting takes one blocking query, and no log entries. When a key is released all waiters wake up,
+and one of them gets it. There is no queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
+from logging import DEBUG, INFO
+from typing import Any, Final, TypeVar
+
+import trio
+
+from catalog._client.base import BaseCatalog
+from catalog._client.renewal import PAUSE_SECONDS, PAUSED, RELEASE_SECONDS, Renewal, release_soon
+from catalog._log import log_event
+from catalog._registry.calls import Reply
+from catalog._registry.keys.part import LOCK_DELAYED, LOCKED, Keys
+from catalog._registry.keys.values import FencingToken, KeyValue, check_write
+from catalog._registry.services.part import UNKNOWN_CHECK, UNKNOWN_NODE
+from catalog._registry.sessions.part import CHECK_CRITICAL, UNKNOWN_SESSION, Sessions
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.steps import ExpectHolder, PutKey
+from catalog._registry.transactions import Transactions
+from catalog._servers.options import CURRENT, Consistency, ReadOptions
+from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
+from quorumkit._backoff import pauses
+from quorumkit._nursery import background_task
+
+T = TypeVar("T")
+
+RENEW_SHARE: Final = 1 / 3
+"""Part of its TTL after which a session is renewed: two renewals may fail."""
+SETTLE_SECONDS: Final = 5.0
+"""The time to wait for a session's node or checks, whose agent may just be starting."""
+WAIT_SECONDS: Final = 60.0
+"""Duration of one blocking query."""
+SLOTS_MAX: Final = 1024
+"""Size of a semaphore."""
+
+TEMPORARY: Final = (UNKNOWN_NODE, UNKNOWN_CHECK, CHECK_CRITICAL)
+"""Refusals of a session that end once its agent has started."""
+
+
+class Lease:
+    """A session or lock that the servers can revoke before its `with` block ends."""
+
+    def __init__(self, catalog: BaseCatalog) -> None:
+        self._catalog = catalog
+        self._scope = trio.CancelScope()
+        self._lost = ""
+        self._ended = self._completed = False
+
+    @property
+    def lost(self) -> str:
+        """The reason for the loss; empty if nothing was lost."""
+        return self._lost
+
+    @property
+    def has_lapsed(self) -> bool:
+        """True if it may be lost before `lost` says so; for a block in another thread.
+
+        Such a block goes on when trio's part of it is cancelled, and while trio's thread is busy.
+        """
+        return not self._is_certain() and not self._completed
+
+    def _is_certain(self) -> bool:
+        return not self._ended
+
+    def lose(self, why: str) -> None:
+        """Cancel the block, unless it has ended."""
+        if not self._ended and not self._lost:
+            self._lost = why
+            self._scope.cancel()
+
+    @contextmanager
+    def _revocable(self) -> Iterator[None]:
+        """Run the block; cancel it and raise `SessionLost` after a loss."""
+        try:
+            with self._scope:
+                yield
+            self._completed = True
+        finally:
+            self._ended = True
+        if self._lost:
+            raise SessionLost(self._lost)
+
+
+class LiveSession(Lease):
+    """A session that is renewed as long as its block runs; made by `Catalog.session`."""
+
+    def __init__(self, catalog: BaseCatalog, session: SessionRecord) -> None:
+        super().__init__(catalog)
+        self.session = session
+        assert session.ttl is not None, "without a TTL it would outlive its owner"
+        self._ttl = session.ttl
+        self._alive = trio.CancelScope()
+        """The servers do not end the session before its deadline."""
+        self._clock = trio.lowlevel.current_clock()
+        self._reserved: set[str] = set()
+        """Keys that a task holds, acquires or releases."""
+        self._waiting: set[trio.CancelScope] = set()
+        """Queries of tasks that wait for a key."""
+
+    @property
+    def id(self) -> str:
+        """The session's ID, for `acquire` and `release`."""
+        return self.session.id
+
+    def _is_certain(self) -> bool:
+        return super()._is_certain() and self._clock.current_time() < self._alive.deadline
+
+    @asynccontextmanager
+    async def lock(self, key: str, value: bytes = b"") -> AsyncIterator[Held]:
+        """Hold a key during the block; wait until it is free. See `Catalog.lock`."""
+        held = Held(self._catalog, self, value)
+        async with held._holding([key], Keys.get, key):  # noqa: SLF001 - both classes belong together
+            yield held
+
+    @asynccontextmanager
+    async def slot(self, prefix: str, limit: int, value: bytes = b"") -> AsyncIterator[Held]:
+        """Hold one of `limit` keys under a prefix during the block. See `Catalog.semaphore`."""
+        if not 0 < limit <= SLOTS_MAX:
+            raise ValueError(f"a semaphore has 1 to {SLOTS_MAX} slots, not {limit}")
+        keys = [f"{prefix}/{number}" for number in range(limit)]
+        held = Held(self._catalog, self, value)
+        async with held._holding(keys, Keys.items, f"{prefix}/"):  # noqa: SLF001 - as above
+            yield held
+
+    def reserve(self, key: str, entry: KeyValue | None) -> bool:
+        """Reserve a key for the calling task; return false if it is not free."""
+        if key in self._reserved or (entry and entry.session not in ("", self.id)):
+            return False
+        self._reserved.add(key)
+        return True
+
+    def give_back(self, key: str) -> None:
+        """Let other tasks of this session have a key."""
+        self._reserved.discard(key)
+        for scope in self._waiting:
+            scope.cancel()
+
+    async def wait_news(self, query: Callable[..., Reply[Any]], name: str, after: int) -> None:
+        """Wait until a blocking query returns, or another task gives a key back."""
+        with trio.CancelScope() as scope:
+            self._waiting.add(scope)
+            try:
+                await self._catalog.query(ReadOptions(after=after, wait=WAIT_SECONDS), query, name)
+            finally:
+                self._waiting.remove(scope)
+
+    @asynccontextmanager
+    async def block(self) -> AsyncIterator[LiveSession]:
+        """Create the session, and keep it alive during a block."""
+        try:
+            sent = await self._create()
+            async with background_task(self._catalog.nursery, partial(self._keep, sent)):
+                with self._revocable():
+                    yield self
+        finally:
+            if not self.lost:
+                await self._end()
+
+    async def _create(self) -> float:
+        """Create the session at the servers; return the time at which that was sent."""
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
+        give_up = trio.current_time() + SETTLE_SECONDS
+        while True:
+            self._extend(sent := trio.current_time())
+            try:
+                await self._catalog.do(Sessions.create, self.session)
+            except Refused as refused:
+                if refused.code not in TEMPORARY or trio.current_time() >= give_up:
+                    raise
+                await trio.sleep(next(pause))
+            else:
+                return sent
+
+    def _extend(self, sent: float) -> None:
+        self._alive.deadline = sent + self._ttl
+
+    async def _keep(self, sent: float) -> None:
+        """Renew the session until it is lost."""
+        name, why = f"session {self.id}", "is not renewed any more: its connection has ended"
+        renew = partial(self._catalog.do, Sessions.renew, self.id)
+        renewal = Renewal(name, renew, self._extend, RENEW_SHARE)
+        try:
+            with self._alive:
+                await renewal.run(self._ttl, sent)
+            why = "has ended at the servers"
+            if self._alive.cancelled_caught:
+                why = f"could not be renewed for {self._ttl:g} s"
+                why += f", because {PAUSED}" if renewal.problem == PAUSED else ""
+        finally:
+            self.lose(f"{name} {why}")
+
+    async def _end(self) -> None:
+        """End the session at the servers; after an error it ends with its TTL."""
+        with trio.move_on_after(RELEASE_SECONDS, shield=True):
+            try:
+                await self._catalog.do(Sessions.destroy, self.id)
+            except CatalogError as error:
+                text = "session %(session)s ends with its TTL: %(error)s"
+                log_event(INFO, "session_not_ended", text, session=self.id, error=str(error))
+
+
+class Held(Lease):
+    """A key that a session of this program holds."""
+
+    def __init__(self, catalog: BaseCatalog, session: LiveSession, value: bytes) -> None:
+        super().__init__(catalog)
+        self.key = ""
+        """Empty until a key is reserved."""
+        self.session = session
+        self.value = value
+        """The value that was written last."""
+        self._token: FencingToken | None = None
+        self._index = 0
+
+    @property
+    def token(self) -> FencingToken:
+        """The fencing token: show it to the protected resource. It grows with each holder."""
+        assert self._token is not None, "the key is held before the caller gets this object"
+        return self._token
+
+    @property
+    def lost(self) -> str:
+        """The reason for the loss of the key or of its session; empty if nothing was lost."""
+        return self._lost or self.session.lost
+
+    def _is_certain(self) -> bool:
+        return super()._is_certain() and self.session._is_certain()  # noqa: SLF001 - of this module
+
+    async def write(self, value: bytes) -> int:
+        """Change the key's value; return the index of the log entry.
+
+        Raises:
+            SessionLost: another session may hold the key; its value is unchanged.
+
+        """
+        steps = (ExpectHolder(self.key, self.session.id), PutKey(self.key, value))
+        outcome = await self._catalog.do(Transactions.apply, steps)
+        if not outcome.ok:
+            self.lose(f"key {self.key!r} is not held any more: {outcome.detail}")
+            raise SessionLost(self.lost)
+        self.value = value
+        return outcome.index
+
+    @asynccontextmanager
+    async def _holding(
+        self, keys: Sequence[str], query: Callable[..., Reply[Any]], name: str
+    ) -> AsyncIterator[None]:
+        """Hold one of these keys during the block; the query for `name` reads all of them."""
+        check_write(keys[-1], self.value, 0)
+        try:
+            await self._until_answered(partial(self._acquire_any, keys, query, name))
+            async with background_task(self._catalog.nursery, self._watch):
+                with self._revocable():
+                    yield
+        finally:
+            if self.key:
+                await release_soon(self._release, self._catalog.nursery)
+
+    async def _until_answered(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a call through outages. Only the loss of the session ends that."""
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
+        while True:
+            try:
+                return await call()
+            except (Unavailable, Indeterminate) as error:
+                text = "still waiting for a lock: %(error)s"
+                log_event(DEBUG, "lock_waits", text, error=str(error))
+                await trio.sleep(next(pause))
+
+    async def _acquire_any(
+        self, keys: Sequence[str], query: Callable[..., Reply[Any]], name: str
+    ) -> None:
+        """Wait until this task holds one of the keys."""
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
+        while True:
+            reply = await self._catalog.query(CURRENT, query, name)
+            found = reply.value if isinstance(reply.value, tuple) else (reply.value,)
+            entries: dict[str, KeyValue] = {one.key: one for one in found if one is not None}
+            delayed = False
+            for key in self._catalog.random.sample(keys, len(keys)):
+                if self.session.reserve(key, entries.get(key)):
+                    self.key = key
+                    if (refusal := await self._acquire()) is None:
+                        return
+                    self.key = ""
+                    self.session.give_back(key)
+                    delayed = delayed or refusal == LOCK_DELAYED
+            if delayed:
+                await trio.sleep(next(pause))
+            else:
+                await self.session.wait_news(query, name, reply.index)
+
+    async def _acquire(self) -> str | None:
+        """Acquire the reserved key; return why it is not free, if so.
+
+        After an error the outcome is unknown. Acquiring a key again has no further effect, so the
+        command is repeated until there is an answer.
+        """
+        acquire = partial(self._catalog.do, Keys.acquire, self.key, self.value, self.session.id)
+        try:
+            entry = await self._until_answered(acquire)
+        except Refused as refused:
+            if refused.code == UNKNOWN_SESSION:
+                self.session.lose(f"session {self.session.id} has ended at the servers")
+                raise SessionLost(self.session.lost) from None
+            if refused.code not in (LOCKED, LOCK_DELAYED):
+                raise
+            return refused.code
+        self._token, self._index = entry.token, entry.modify_index
+        return None
+
+    async def _watch(self) -> None:
+        """Detect the loss of the key, for example because another client deleted it."""
+        while True:
+            options = ReadOptions(Consistency.STALE, after=self._index, wait=WAIT_SECONDS)
+            try:
+                reply = await self._catalog.query(options, Keys.get, self.key)
+            except CatalogError:
+                await trio.sleep(PAUSE_SECONDS[1])
+                continue
+            if reply.index < self._index:  # this server has not applied the acquisition yet
+                await trio.sleep(PAUSE_SECONDS[0])
+            elif reply.value is None or reply.value.token != self.token:
+                self.lose(f"key {self.key!r} was taken away from session {self.session.id}")
+                return
+            self._index = max(self._index, reply.index)
+
+    async def _release(self) -> None:
+        """Release the key while its session lives, and only then let other tasks have it."""
+        pause = pauses(*PAUSE_SECONDS, self._catalog.random)
+        while not self.lost and not self.session._ended:  # noqa: SLF001 - a class of this module
+            try:
+                with suppress(Refused):  # it is released already
+                    await self._catalog.do(Keys.release, self.key, self.value, self.session.id)
+                break
+            except CatalogError as error:
+                text = "releasing key %(key)s again: %(error)s"
+                log_event(DEBUG, "release_repeated", text, key=self.key, error=str(error))
+                await trio.sleep(next(pause))
+        self.session.give_back(self.key)

@@ -1,0 +1,335 @@
+"""Subscriptions: the current state first, then each change, also across outages.
+
+A subscription is a loop of blocking reads, and finds the changes by comparing each result with the
+one before. So of several quick changes of one row it reports only their total effect. After an
+error it asks again, and any server can continue.
+
+If the reader is slow, changes wait up to a limit. Beyond that they are dropped, and the reader gets
+the whole state again.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from contextlib import AbstractAsyncContextManager
+from logging import INFO, WARNING
+from math import inf
+from random import Random
+from types import TracebackType
+from typing import Any, Final, Generic, Self, TypeVar
+
+import trio
+
+from catalog._log import log_event
+from catalog._registry.calls import Reply
+from catalog._registry.services.values import (
+    GOSSIP,
+    RAFT,
+    Answer,
+    Change,
+    ChangeKind,
+    Instance,
+    View,
+)
+from catalog._servers.options import CURRENT, Consistency, ReadOptions
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import CatalogError, Indeterminate, NoPath, PermissionDenied, Unavailable
+from catalog.limits import INTERVAL_SECONDS_MIN
+from quorumkit._backoff import pauses
+from quorumkit._errors import reason_of
+from quorumkit._nursery import background_task
+
+Row = TypeVar("Row")
+V = TypeVar("V")
+"""The type of the whole state."""
+C = TypeVar("C")
+"""The type of a change."""
+
+CHANGES_WAITING_MAX = 1024
+"""Changes that wait for a slow reader. If there are more, it gets the whole state instead."""
+WAIT_SECONDS: Final = 5.0
+"""The longest wait of one read. Its reply shows that there is still contact."""
+SILENCE_SECONDS: Final = 7.0
+"""The contact counts as lost if a reply is so much later than that."""
+RETRY_SECONDS: Final = (0.1, 2.0)
+"""The first and the longest pause after an error."""
+VIEWS_MAX: Final = 64
+"""Results of `Subscription.lookup` that are kept until the next change."""
+
+
+class BaseSubscription(ABC, Generic[Row, V, C]):
+    """An asynchronous iterator over the whole state, and then each change.
+
+    A subclass reads the rows, and decides in which form its readers get them and their changes.
+    """
+
+    def __init__(self, subject: str, random: Random) -> None:
+        self.connected = False
+        """True if the last read was answered, and its result was current."""
+        self.known = False
+        """True once the first state has been received."""
+        self.index = 0
+        """The index up to which `view` has all changes; 0 before the first answer."""
+        self._subject, self._random = subject, random
+        self._rows: tuple[Row, ...] = ()
+        self._contact = -inf
+        """The time at which the last answer was current."""
+        self._changes: deque[C] = deque()
+        self._needs_view = False
+        """True if the reader gets the whole state next."""
+        self._refusal: Exception | None = None
+        """Why the last read was refused. The reader gets this error instead of waiting."""
+        self._has_task = True
+        """False if there is no background task, so that `anext` does the reads."""
+        self._reading = trio.Lock()
+        self._wakeup = trio.Event()
+        self._closed = self._has_warned = False
+        self._pauses = pauses(*RETRY_SECONDS, random)
+
+    def __str__(self) -> str:
+        return f"subscription to {self._subject}"
+
+    @property
+    @abstractmethod
+    def view(self) -> V:
+        """The last known state; empty before the first answer. It never goes back in time."""
+
+    @abstractmethod
+    async def _fetch(self, options: ReadOptions) -> Reply[tuple[Row, ...]]:
+        """Read all rows."""
+
+    @abstractmethod
+    def _key_of(self, row: Row) -> Hashable:
+        """Return what identifies a row in successive results."""
+
+    @abstractmethod
+    def _present(self, changes: list[tuple[ChangeKind, Row]]) -> Sequence[C]:
+        """Return the changes that have led to `index` in the form for the reader."""
+
+    @property
+    def age(self) -> float:
+        """Seconds since `view` was last known to be current; `inf` before the first answer.
+
+        It may be a few seconds too low, until the agent has noticed that its server is silent.
+        """
+        return trio.current_time() - self._contact
+
+    def __aiter__(self) -> Self:
+        return self
+
+    def without_task(self) -> Self:
+        """Return this subscription, set up for a reader without a background task."""
+        self._has_task = False
+        return self
+
+    async def __anext__(self) -> V | C:
+        """Wait for the next item; raise `StopAsyncIteration` once the subscription has ended."""
+        if self._needs_view or self._changes or self._closed:
+            await trio.lowlevel.checkpoint()  # otherwise the wait is the checkpoint
+        while True:
+            if self._needs_view:
+                self._needs_view = False
+                return self.view
+            if self._changes:
+                return self._changes.popleft()
+            if self._closed:
+                raise StopAsyncIteration
+            if (refusal := self._refusal) is not None:
+                self._refusal = None
+                raise refusal
+            if self._has_task:
+                await self._wakeup.wait()
+                continue
+            async with self._reading:
+                if not (self._needs_view or self._changes):
+                    await self._step()
+
+    async def run(self) -> None:
+        """Keep the view current until cancelled."""
+        try:
+            while True:
+                await self._step()
+        finally:
+            self.connected, self._closed = False, True
+            self._wake()
+
+    async def _step(self) -> None:
+        """Read once; after an error, pause."""
+        try:
+            # After an outage, an answer is wanted even if nothing has changed.
+            await self._read(WAIT_SECONDS if self.connected else INTERVAL_SECONDS_MIN)
+        except (CatalogError, ValueError) as error:
+            fields: dict[str, Any] = {"subscription": str(self), "error": reason_of(error)}
+            if self.connected:
+                text = "%(subscription)s: contact lost: %(error)s"
+                log_event(INFO, "subscription_waits", text, **fields)
+            elif isinstance(error, NoPath) and not self.known and not self._has_warned:
+                self._has_warned = True  # the name of the data centre may be misspelt
+                text = "the %(subscription)s waits for its data centre: %(error)s"
+                log_event(WARNING, "no_datacenter", text, **fields)
+            if not isinstance(error, Unavailable | Indeterminate):  # these pass
+                self._refusal = error
+                self._wake()
+            self.connected = False
+            await trio.sleep(next(self._pauses))
+        else:
+            self.connected, self._refusal = True, None
+            self._pauses = pauses(*RETRY_SECONDS, self._random)
+
+    async def _read(self, wait: float) -> None:
+        """Take the next result. Raise `Unavailable` if it is not known to be current."""
+        reply, sent = None, trio.current_time() + wait
+        if self.known:
+            options = ReadOptions(Consistency.STALE, after=self.index, wait=wait)
+            with trio.move_on_after(wait + SILENCE_SECONDS):
+                reply = await self._fetch(options)
+            if reply is None:
+                raise Unavailable(f"there was no answer within {wait + SILENCE_SECONDS:.0f} s")
+        if reply is None or reply.index < self.index:
+            # Either that server is behind, or the cluster is a new one. Only the leader can tell.
+            reply, sent = await self._fetch(CURRENT), inf
+        self._take(reply.value, reply.index, is_new=not self.known or reply.index < self.index)
+        # If the reply comes after its wait has ended, the rest of the time counts as its age.
+        self._contact = max(self._contact, min(sent, trio.current_time()) - reply.age)
+        if not (reply.known_leader or reply.cached or reply.partial):
+            raise Unavailable("the server that answers has no leader, and may miss changes")
+
+    def _take(self, rows: tuple[Row, ...], index: int, *, is_new: bool = False) -> None:
+        """Replace the rows, and pass on the difference. With `is_new`, pass on all of them."""
+        before, self._rows, self.index, self.known = self._rows, rows, index, True
+        changes = () if is_new or self._needs_view else self._present(self._difference(before))
+        if is_new or len(self._changes) + len(changes) > CHANGES_WAITING_MAX:
+            self._changes.clear()
+            self._needs_view = True
+        else:
+            self._changes.extend(changes)
+        self._wake()
+
+    def _difference(self, before: tuple[Row, ...]) -> list[tuple[ChangeKind, Row]]:
+        if before is self._rows:
+            return []
+        old, changes = {self._key_of(row): row for row in before}, []
+        for row in self._rows:
+            was = old.pop(self._key_of(row), None)
+            if was is not row and was != row:
+                changes.append((ChangeKind.ADDED if was is None else ChangeKind.UPDATED, row))
+        return [(ChangeKind.REMOVED, row) for row in old.values()] + changes
+
+    def _wake(self) -> None:
+        self._wakeup.set()
+        self._wakeup = trio.Event()
+
+
+class Subscription(BaseSubscription[Instance, View, Change]):
+    """An asynchronous iterator over one service: a `View`, then each `Change` in order.
+
+    A later `View` replaces everything before it: the reader was too slow, or the cluster is a new
+    one. Views and changes include unhealthy instances; `view.select(healthy=True)` leaves them out.
+    """
+
+    def __init__(
+        self, name: str, lookup: Callable[..., Awaitable[Reply[View]]], random: Random
+    ) -> None:
+        """`lookup` calls `Lookups.lookup` at an agent."""
+        super().__init__(f"service {name}", random)
+        self.name, self._lookup = name, lookup
+        self._views: dict[tuple[bool, str | None], View] = {}
+        self._is_partial = False
+
+    @property
+    def view(self) -> View:
+        """The last known instances; empty before the first answer. It never goes back in time."""
+        return self.lookup(healthy=False)
+
+    def lookup(self, *, healthy: bool = True, tag: str | None = None) -> View:
+        """Return the instances of `view` that are healthy, or have a tag; the result is cached."""
+        view = self._views.get((healthy, tag))
+        if view is None:
+            view = View(self.index, self.name, self._rows).select(healthy=healthy, tag=tag)
+            if len(self._views) < VIEWS_MAX:
+                self._views[healthy, tag] = view
+        return view
+
+    async def _fetch(self, options: ReadOptions) -> Reply[tuple[Instance, ...]]:
+        reply: Reply[Any] = await self._lookup(self.name, options, healthy=False)
+        return evolve_unchecked(reply, value=self._instances_of(reply))
+
+    async def _read(self, wait: float) -> None:
+        try:
+            await super()._read(wait)
+        except Unavailable:
+            if any(one.service.replication == GOSSIP for one in self._rows):
+                # The agent knows without any server whether these are still there.
+                local = await self._lookup(self.name, CURRENT, healthy=False, replication=GOSSIP)
+                local = evolve_unchecked(local, cached=not local.partial)
+                self._take(self._instances_of(local), max(self.index, local.index))
+            raise
+
+    def _instances_of(self, reply: Reply[View]) -> tuple[Instance, ...]:
+        instances = answer_of(reply).instances
+        if self.known and reply.cached:  # no server has answered, so its instances stay
+            found = {one.key: one for one in self._rows if one.service.replication == RAFT}
+            found |= {one.key: one for one in instances if one.service.replication == GOSSIP}
+            instances = tuple(found[key] for key in sorted(found))
+        elif self.known and reply.partial and not self._is_partial:
+            raise Unavailable("the agent has started again, and knows only its own instances")
+        self._is_partial = reply.partial
+        return instances
+
+    def _take(self, rows: tuple[Instance, ...], index: int, *, is_new: bool = False) -> None:
+        if is_new or index != self.index or rows != self._rows:
+            self._views = {}
+            super()._take(rows, index, is_new=is_new)
+
+    def _key_of(self, row: Instance) -> Hashable:
+        return row.key
+
+    def _present(self, changes: list[tuple[ChangeKind, Instance]]) -> list[Change]:
+        changes.sort(key=lambda one: (one[0] is not ChangeKind.REMOVED, one[1].modify_index))
+        return [Change(self.index, kind, instance) for kind, instance in changes]
+
+
+def answer_of(reply: Reply[View]) -> Answer:
+    """Return the result of a lookup; raise `PermissionDenied` if all of it is hidden."""
+    view = reply.value
+    if reply.filtered and not view.instances:
+        raise PermissionDenied(
+            f"Permission denied: the token may not read the instances of {view.name!r}; it needs "
+            f"'service:read' on this name, and 'node:read' on their nodes"
+        )
+    partial = reply.partial or reply.filtered
+    return Answer(reply.index, view.name, view.instances, reply.age, reply.cached, partial)
+
+
+F = TypeVar("F", bound=BaseSubscription[Any, Any, Any])
+
+
+class Subscribing(AbstractAsyncContextManager[F]):
+    """A subscription that has not started yet.
+
+    In an `async with` block a background task keeps its view current. Without one, it reads only
+    while the reader waits for the next item.
+    """
+
+    def __init__(self, one: F, nursery: trio.Nursery) -> None:
+        self._one = one
+        self._block = background_task(nursery, one.run)
+        self._entered = False
+
+    def __aiter__(self) -> F:
+        return self._one if self._entered else self._one.without_task()
+
+    async def __aenter__(self) -> F:
+        await self._block.__aenter__()
+        self._entered = True
+        return self._one
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        return await self._block.__aexit__(kind, error, traceback)

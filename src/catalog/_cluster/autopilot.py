@@ -1,0 +1,184 @@
+"""The autopilot's rules: which servers should be voters.
+
+Raft can change its configuration, and leaves open when to do so. Here the leader decides, by the
+rules of Consul's autopilot, from what gossip and Raft know about each server. It makes one change
+at a time, and each is safe by itself (joint consensus):
+
+* A server of the cluster that responds, and is not in the configuration, becomes a *learner*: it
+  receives the log and does not vote (thesis 4.2.1). One that lacks a command of the cluster is
+  neither added nor promoted.
+* A learner that has been *healthy* for some time becomes a voter. Each server says itself whether
+  it is healthy, by the rules of `quorum.health`.
+* If a voter is silent at that time, the new one takes its place, in the same change. A lost voter
+  is never removed otherwise: the quorum would shrink with each failure. So the promotion waits
+  until each voter is silent, or has answered since the learner became healthy.
+* The servers that have *left* are removed at once and together, also the leader: they wait only
+  briefly, and may be a majority. A learner that gossip has lost is removed, too.
+
+A voter that returns with an empty disk needs no change: Raft sends it the state, and then counts
+its vote again. No removal leaves the healthy voters without a majority.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from enum import Enum
+
+from attrs import define, evolve, field, frozen
+
+import quorum
+from catalog._config.autopilot import AutopilotConfig
+from catalog.limits import SERVERS_MAX
+
+
+class GossipStatus(Enum):
+    """The state of a server in gossip."""
+
+    ALIVE = "alive"
+    """Alive, with the data of this cluster."""
+    LOST = "lost"
+    """Failed, or alive without the data of this cluster: it has forgotten its votes."""
+    LEFT = "left"
+    UNKNOWN = "unknown"
+    """Gossip does not know the server."""
+
+
+@frozen
+class ServerState:
+    """The state of a server, as `decide` needs it."""
+
+    status: GossipStatus
+    healthy: bool = False
+    stable: float = 0.0
+    """Seconds for which it has been healthy without interruption."""
+    silent: bool = False
+    """True for a voter that does not answer the leader."""
+    contact: float = 0.0
+    """Seconds since its last answer to the leader."""
+    responds: bool = True
+    """False if it has not answered the question for its health. Gossip notices a failure later."""
+    lacks: bool = False
+    """True if its class lacks a command that all voters have."""
+
+    @property
+    def eligible(self) -> bool:
+        """True if the server may become a learner, or a voter once it is stable."""
+        return self.status is GossipStatus.ALIVE and self.responds and not self.lacks
+
+
+@define
+class HealthTracker:
+    """Remembers since when each server has been healthy or unhealthy."""
+
+    _since: dict[str, tuple[bool, float]] = field(factory=dict)
+
+    def note(self, health: Mapping[str, bool], *, now: float) -> None:
+        """Record which servers are healthy at `now` (seconds), and forget all other servers."""
+        self._since = {
+            name: since
+            if (since := self._since.get(name)) is not None and since[0] == healthy
+            else (healthy, now)
+            for name, healthy in health.items()
+        }
+
+    def healthy(self, name: str) -> bool:
+        """Return whether a server was healthy at the last measurement."""
+        return self._since.get(name, (False, 0.0))[0]
+
+    def since(self, name: str) -> float | None:
+        """Return when the server last became healthy or unhealthy; `None`: it is unknown."""
+        known = self._since.get(name)
+        return None if known is None else known[1]
+
+    def stable(self, name: str, *, now: float) -> float:
+        """Return for how many seconds a server has been healthy without interruption."""
+        healthy, since = self._since.get(name, (False, now))
+        return now - since if healthy else 0.0
+
+
+def decide(
+    members: quorum.lowlevel.Members,
+    states: Mapping[str, ServerState],
+    config: AutopilotConfig,
+) -> tuple[quorum.lowlevel.Members, str] | None:
+    """Return the next configuration and the reason for it; `None`: no change is needed.
+
+    Args:
+        members: the committed configuration.
+        states: the servers that gossip knows in this cluster, and all servers in `members`.
+        config: the thresholds.
+
+    """
+    if members.joint:
+        return None
+    return (
+        _remove_departed(members, states)
+        or _remove_learners(members, states, config)
+        or _promote(members, states, config)
+        or _add_learner(members, states)
+    )
+
+
+def without(members: quorum.lowlevel.Members, *names: str) -> quorum.lowlevel.Members:
+    """Return the configuration without these servers."""
+    return evolve(
+        members,
+        voters=[one for one in members.voters if one not in names],
+        learners=[one for one in members.learners if one not in names],
+    )
+
+
+def _remove_departed(
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
+) -> tuple[quorum.lowlevel.Members, str] | None:
+    left = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
+    rest = without(members, *left)
+    if left and (rest.voters == members.voters or _is_safe(rest.voters, states)):
+        return rest, "; ".join(f"{name} has left: it is removed" for name in left)
+    return None
+
+
+def _remove_learners(
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> tuple[quorum.lowlevel.Members, str] | None:
+    for name in members.learners:
+        if config.remove_lost and states[name].status in (GossipStatus.LOST, GossipStatus.UNKNOWN):
+            return without(members, name), f"{name} is lost: the learner is removed"
+    return None
+
+
+def _promote(
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> tuple[quorum.lowlevel.Members, str] | None:
+    may_exchange = config.remove_lost and len(members.voters) >= config.voters_min
+    lost = [name for name in members.voters if may_exchange and states[name].silent]
+    lost.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)  # failed ones first
+    contacts = [states[name].contact for name in members.voters if not states[name].silent]
+    stable_min = max([config.stable_seconds, *contacts])
+    for name in members.learners:
+        one = states[name]
+        if not (one.eligible and one.healthy and one.stable >= stable_min):
+            continue
+        promoted = evolve(without(members, name), voters=[*members.voters, name])
+        why = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
+        if lost:
+            promoted, why = without(promoted, lost[0]), f"{why} instead of {lost[0]}, which is lost"
+        if len(promoted.voters) <= SERVERS_MAX and _is_safe(promoted.voters, states):
+            return promoted, why
+    return None
+
+
+def _add_learner(
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
+) -> tuple[quorum.lowlevel.Members, str] | None:
+    for name in sorted(states):
+        if states[name].eligible and name not in members.everyone:
+            joined = evolve(members, learners=[*members.learners, name])
+            return joined, f"{name} belongs to this cluster: it becomes a learner"
+    return None
+
+
+def _is_safe(voters: Iterable[str], states: Mapping[str, ServerState]) -> bool:
+    """Return whether a majority of these voters is healthy."""
+    health = [states[name].healthy for name in voters]
+    return 2 * sum(health) > len(health)

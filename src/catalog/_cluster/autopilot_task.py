@@ -1,0 +1,436 @@
+"""The autopilot: it measures all servers, decides, and changes the Raft configuration.
+
+`catalog._cluster.autopilot` has the rules. They are applied while this server leads: at intervals,
+when it becomes leader, and when gossip changes. Requests of operators use the same lock, so that
+two changes never overlap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from logging import ERROR, INFO, WARNING
+from typing import TypeVar
+
+import trio
+from attrs import Factory, define, evolve
+
+import quorum
+from catalog._cluster.autopilot import (
+    GossipStatus,
+    HealthTracker,
+    ServerState,
+    decide,
+    without,
+)
+from catalog._cluster.leader_task import check_leader, repeat_while_leading
+from catalog._cluster.members import KnownAgents
+from catalog._cluster.metadata import KnownAgent
+from catalog._cluster.reports import HealthReport, Peer, PeersReport, ServerHealth
+from catalog._cluster.status import AgentStatus
+from catalog._config.autopilot import ActiveAutopilotConfig
+from catalog._log import log_event
+from catalog._members import MemberHealth
+from catalog._port.connections import Connections
+from catalog._port.offers import Method
+from catalog.errors import CatalogError, Unavailable
+from catalog.limits import SERVERS_MAX
+from quorumkit._addresses import format_address
+from quorumkit._errors import reason_of
+
+T = TypeVar("T")
+
+CHANGE_SECONDS_MAX = 10.0
+"""Limit for a change of the configuration; after it the outcome is reported as unknown."""
+TRANSFER_SECONDS_MAX = 5.0
+READY_SECONDS_MAX = 2.0
+"""Limit for a server's answer to a question."""
+OBSTACLES_SECONDS = 5.0
+"""Interval at which a server looks for a lasting reason why it has no leader."""
+NO_RESPONSE = "does not respond"
+
+
+@define(eq=False)
+class Autopilot:
+    """Adapts the Raft configuration to the servers of the cluster."""
+
+    _server: quorum.Server
+    _agents: KnownAgents
+    _connections: Connections
+    _own: AgentStatus
+    active: Callable[[], Awaitable[ActiveAutopilotConfig]]
+    """Returns the thresholds that are in use."""
+    _tracker: HealthTracker = Factory(HealthTracker)
+    _term: int = 0
+    _begun: float = Factory(trio.current_time)
+    _changing: trio.Lock = Factory(trio.Lock)
+    _leader_lost: float | None = None
+    """When this server last lost its leader; `None`: it has not had one."""
+
+    def __attrs_post_init__(self) -> None:
+        self._server.amend_statistics = self._amend
+
+    async def run(self) -> None:
+        """Apply the rules until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_leaders)
+            nursery.start_soon(self._report_obstacles)
+            nursery.start_soon(self._ask_why_excluded)
+            await repeat_while_leading(
+                self._server, self._converge, wait_change=self._agents.wait_change
+            )
+
+    async def _follow_leaders(self) -> None:
+        seen = None
+        with suppress(quorum.Stopped):
+            while True:
+                had_leader = seen is not None and seen.leader is not None
+                seen = await self._server.wait_role_change(seen)
+                if had_leader and seen.leader is None:
+                    self._leader_lost = trio.current_time()
+
+    async def _report_obstacles(self) -> None:
+        """Log a reason for a missing leader that only gossip shows: a majority has no data."""
+        reported = ""
+        while True:
+            with trio.move_on_after(OBSTACLES_SECONDS):
+                await self._agents.wait_change()
+            if (obstacle := self._describe_loss()) and obstacle != reported:
+                text = "%(server)s reports that %(reason)s"
+                log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=obstacle)
+            reported = obstacle
+
+    async def _ask_why_excluded(self) -> None:
+        """While this server has no leader, ask whether there is one that does not admit it.
+
+        The leader does not call instead, because then anybody could write to this server's log.
+        """
+        while True:
+            await trio.sleep(OBSTACLES_SECONDS)
+            me, reason = self._server.id, ""
+            for name in list(self._agents.servers):
+                if self._server.leader is None and not reason and name != me:
+                    reason = await self._ask(name, AgentStatus.why_excluded, me) or ""
+            if reason and reason != self._own.last_exclusion:
+                log_event(ERROR, "excluded", "the leader reports that %(reason)s", reason=reason)
+            self._own.last_exclusion = reason
+
+    # For `catalog._cluster.operator`.
+
+    async def remove(self, name: str) -> int:
+        """Remove a server; return the index of the new configuration."""
+        check_leader(self._server)
+        async with self._changing:
+            members = self._members
+            if name not in members.everyone:
+                raise ValueError(
+                    f"no server in Raft's configuration is called {name!r}; there are: "
+                    f"{', '.join(members.everyone)}"
+                )
+            rest = without(members, name)
+            if not rest.voters:
+                raise ValueError(f"{name} is the only voter: a cluster has at least one")
+            text = "%(server)s removes %(peer)s at the request of an operator"
+            log_event(WARNING, "peer_removed", text, server=self._server.id, peer=name)
+            return await self._change(rest)
+
+    async def transfer(self, to: str | None = None) -> str:
+        """Transfer leadership to another voter; return its name."""
+        check_leader(self._server)
+        successor = self.successor() if to is None else to
+        if successor is None:
+            raise Unavailable("no other voter is alive and has the right state; leadership stays")
+        if successor not in self._members.voters:
+            raise ValueError(
+                f"{successor!r} is not a voter; there are: {', '.join(self._members.voters)}"
+            )
+        try:
+            with trio.fail_after(TRANSFER_SECONDS_MAX):
+                await self._server.transfer_leadership(successor)
+        except (quorum.errors.ChangeRefused, trio.TooSlowError) as error:
+            raise Unavailable(
+                f"leadership was not handed to {successor}: {reason_of(error)}"
+            ) from error
+        return successor
+
+    async def hand_over(self) -> None:
+        """Transfer leadership if this server leads and another voter can take over."""
+        if self._server.is_leader and self.successor():
+            try:
+                await self.transfer()
+            except CatalogError as error:
+                text = "%(server)s could not transfer leadership: %(error)s"
+                log_event(INFO, "transfer_failed", text, server=self._server.id, error=str(error))
+
+    def successor(self) -> str | None:
+        """Return the live voter with the right state and the longest log, to lead next."""
+        statistics = self._server.statistics()
+        voters = statistics.members.voters
+        candidates = [
+            (index, name)
+            for name, index in statistics.match
+            if name in voters and name in self._agents.servers and name not in statistics.outvoted
+        ]
+        return max(candidates)[1] if candidates else None
+
+    def peers(self) -> PeersReport:
+        """Return the Raft configuration that this server has."""
+        statistics = self._server.statistics()
+        members = statistics.members
+        peers = tuple(
+            Peer(name, self._address(name), members.is_voter(name), name == statistics.leader)
+            for name in members.everyone
+        )
+        return PeersReport(statistics.members_index, peers)
+
+    async def health(self) -> HealthReport:
+        """Return the health of all servers, as this one sees it."""
+        config = (await self.active()).config
+        # A server that is promoted during the measurement has answered as a learner, so it is not
+        # counted as a healthy voter yet.
+        measured = {*self._members.voters}
+        problems = await self._measure()
+        statistics = self._server.statistics()
+        members = statistics.members
+        servers = tuple(
+            self._describe(name, problem, statistics)
+            for name, problem in problems.items()
+            if name in members.everyone or self._is_alive(name)  # else it was removed
+        )
+        healthy = {one.name for one in servers if one.healthy}
+        voting = healthy & measured & {*members.voters}
+        wanted = min(max(config.voters_min, len(members.everyone)), SERVERS_MAX)
+        return HealthReport(
+            healthy=not self._agents.conflicting and healthy.issuperset(members.everyone),
+            failure_tolerance=len(voting) - len(members.voters) // 2 - 1,
+            tolerance_expected=1 if wanted == 2 else (wanted - 1) // 2,
+            servers=servers,
+            conflicting=self._agents.conflicting,
+        )
+
+    def _describe(
+        self, name: str, problem: str, statistics: quorum.lowlevel.Statistics
+    ) -> ServerHealth:
+        now, since = trio.current_time(), self._tracker.since(name)
+        match = {**dict(statistics.match), self._server.id: statistics.last_index}
+        contacts = {**dict(statistics.contacts), self._server.id: now}
+        return ServerHealth(
+            name=name,
+            address=self._address(name),
+            standing=self._status(name).value,
+            leader=name == statistics.leader,
+            voter=statistics.members.is_voter(name),
+            learner=name in statistics.members.learners,
+            healthy=not problem,
+            stable=0.0 if since is None or not self._server.is_leader else now - since,
+            # Until a server has answered, its contact time is only when the leader began to send,
+            # so it is not reported.
+            contact=now - contacts[name] if match.get(name) else None,
+            last_index=match.get(name),
+            term=statistics.term if match.get(name) else None,
+            problem=problem,
+        )
+
+    def outage(self) -> str:
+        """Describe why there is no leader: for how long, who votes, and why some cannot."""
+        now = trio.current_time()
+        if self._server.leader is not None:
+            since = " that a majority confirms"
+        elif self._leader_lost is None:
+            since = f" since this one started {now - self._begun:.0f} s ago"
+        else:
+            since = f" for {now - self._leader_lost:.0f} s"
+        voters, loss = self._members.voters, self._describe_loss() or self._own.exclusion
+        missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
+        return (
+            f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "
+            f"{', '.join(missing) or 'all of them respond, so they should elect one soon'}"
+            f"{loss and '; '}{loss}"
+        )
+
+    def _amend(self, statistics: quorum.lowlevel.Statistics) -> quorum.lowlevel.Statistics:
+        """Add what `quorum.health` needs, and only the autopilot and gossip know."""
+        members = statistics.members
+        return evolve(
+            statistics,
+            # True even with `SERVERS_MAX` voters, because a learner may replace a lost one.
+            promotes_learners=True,
+            lost=statistics.lost or (() if statistics.leader else self._lost_majority(members)),
+            removed=statistics.removed or self._agents.is_foreign(self._agents.me),
+        )
+
+    def _describe_loss(self) -> str:
+        """Return the diagnosis and the remedy if a majority is lost, or ""."""
+        from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
+
+        lost = self._lost_majority(self._members)
+        return health.describe_loss(lost) if lost else ""
+
+    def _lost_majority(self, members: quorum.lowlevel.Members) -> tuple[str, ...]:
+        """Return the voters that are back with empty disks, if the others are no majority."""
+        empty = tuple(
+            name
+            for name in members.voters
+            if self._is_alive(name) and not self._servers[name].metadata.agreed
+        )
+        return empty if members.cluster_id and 2 * len(empty) >= len(members.voters) else ()
+
+    def _absence(self, name: str) -> str:
+        """Return why a voter cannot vote, as gossip shows it; empty: it can."""
+        status = GossipStatus.ALIVE if name == self._server.id else self._status(name)
+        match status:
+            case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
+                return NO_RESPONSE if name in self._server.statistics().silent else ""
+            case GossipStatus.LEFT:
+                return "has left"
+            case _:
+                return "has lost its data" if self._is_alive(name) else NO_RESPONSE
+
+    # Measuring and deciding.
+
+    async def _converge(self) -> float:
+        """Make changes until none is needed; return the seconds until the next check."""
+        while self._server.is_leader:
+            config = (await self.active()).config
+            problems = await self._measure()
+            fit = await self._check_classes(problems)
+            async with self._changing:
+                decision = decide(self._members, self._states(problems, fit), config)
+                if decision is None:
+                    break
+                members, why = decision
+                removes = set(self._members.everyone) - set(members.everyone)
+                lost = any(self._status(name) is GossipStatus.LOST for name in removes)
+                text = "autopilot: %(change)s"
+                log_event(WARNING if lost else INFO, "autopilot", text, change=why)
+                await self._change(members)
+        return (await self.active()).config.interval
+
+    async def _measure(self) -> dict[str, str]:
+        """Ask all servers whether they are ready; return the problem of each, or "", by name."""
+        from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
+
+        members = self._members
+        problems = dict.fromkeys(sorted({*members.everyone, *self._servers}), "")
+
+        async def ask(name: str) -> None:
+            why = self._absence(name) or await self._ask_ready(name)
+            if name in members.voters or why != health.NO_VOTE:
+                problems[name] = why
+
+        async with trio.open_nursery() as nursery:
+            for name in problems:
+                nursery.start_soon(ask, name)
+        if self._server.term != self._term:  # a new leader measures again
+            self._term, self._tracker = self._server.term, HealthTracker()
+        healthy = {name: not problem for name, problem in problems.items()}
+        self._tracker.note(healthy, now=trio.current_time())
+        return problems
+
+    async def _ask_ready(self, name: str) -> str:
+        if name == self._server.id:
+            return self._own.why_not_ready()
+        why = await self._ask(name, AgentStatus.ready, name)
+        return NO_RESPONSE if why is None else why
+
+    async def _ask(self, name: str, method: Method[..., T], *args: object) -> T | None:
+        """Return the answer of another server; `None`: it gives none."""
+        if (known := self._servers.get(name)) is not None:
+            with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
+                return await self._connections.call(known.address, method, *args)
+        return None
+
+    async def _check_classes(self, problems: Mapping[str, str]) -> set[str]:
+        """Return the servers without a vote that have each command of the voters.
+
+        Any other would make the cluster refuse the commands that it lacks, even as a learner. It
+        never gets the log that would stop it, so it asks for the reason.
+        """
+        statistics = self._server.statistics()
+        voters, required, fit = statistics.members.voters, set(self._own.command_names), set()
+        new = [name for name, why in problems.items() if name not in voters and why != NO_RESPONSE]
+        for name in statistics.other_releases if new else ():
+            if name in voters and (theirs := await self._ask(name, AgentStatus.commands)):
+                required.intersection_update(theirs)
+        lacking = {}
+        for name in filter(self._is_alive, new):
+            if (theirs := await self._ask(name, AgentStatus.commands)) is None:
+                continue
+            if required.issubset(theirs):
+                fit.add(name)
+                continue
+            text = lacking[name] = _describe_lack(name, required.difference(theirs))
+            if text != self._own.lacking.get(name):
+                log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=text)
+        self._own.lacking = lacking
+        return fit
+
+    def _states(self, problems: Mapping[str, str], fit: set[str]) -> dict[str, ServerState]:
+        now, tracker, statistics = trio.current_time(), self._tracker, self._server.statistics()
+        contacts = dict(statistics.contacts)
+        return {
+            name: ServerState(
+                self._status(name),
+                healthy=tracker.healthy(name),
+                stable=tracker.stable(name, now=now),
+                silent=name in statistics.silent,
+                contact=now - contacts.get(name, now),
+                responds=problems.get(name) != NO_RESPONSE,
+                lacks=name not in fit,
+            )
+            for name in sorted({*statistics.members.everyone, *self._servers})
+        }
+
+    @property
+    def _servers(self) -> Mapping[str, KnownAgent]:
+        """The servers of this data centre, including failed ones."""
+        datacenter = self._agents.me.metadata.datacenter
+        return {
+            name: known
+            for name, known in self._agents.present.items()
+            if known.server and known.metadata.datacenter == datacenter
+        }
+
+    def _status(self, name: str) -> GossipStatus:
+        known = self._servers.get(name)
+        if known is None:
+            return GossipStatus.UNKNOWN
+        if known.health is MemberHealth.LEFT:
+            return GossipStatus.LEFT
+        ours = known.metadata.agreed and not self._agents.is_foreign(known)
+        return GossipStatus.ALIVE if known.alive and ours else GossipStatus.LOST
+
+    def _is_alive(self, name: str) -> bool:
+        return name in self._servers and self._servers[name].alive
+
+    def _address(self, name: str) -> str:
+        known = self._agents.known.get(name)
+        return "" if known is None else format_address(known.address)
+
+    # Changing the configuration.
+
+    @property
+    def _members(self) -> quorum.lowlevel.Members:
+        return self._server.statistics().members
+
+    async def _change(self, members: quorum.lowlevel.Members) -> int:
+        """Change the configuration; return the index of the new one."""
+        expected = self._server.statistics().members_index
+        try:
+            with trio.fail_after(CHANGE_SECONDS_MAX):
+                return await self._server.change_members(members, expected=expected)
+        except quorum.errors.ChangeRefused as error:
+            raise Unavailable(f"the servers cannot be changed now: {error.reason}") from error
+        except trio.TooSlowError:
+            raise quorum.Indeterminate(
+                f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s"
+            ) from None
+
+
+def _describe_lack(name: str, commands: set[str]) -> str:
+    first, *others = sorted(commands)
+    more = f" and {len(others)} more" if others else ""
+    return (
+        f"{name} lacks the command {first!r}{more}, which all voters have, so it is not admitted: "
+        f"start it with their class and release, or as a client agent"
+    )

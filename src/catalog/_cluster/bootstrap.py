@@ -1,0 +1,227 @@
+"""The initial servers bootstrap a cluster together, and later servers join it.
+
+Raft starts with a configuration that all of its servers share. The paper does not say where it
+comes from, and a mistake there is the worst of all: two sets of voters that each have a majority,
+and both acknowledge writes.
+
+So a server that is to bootstrap a cluster of N servers takes three steps. It saves each one before
+it publishes it by gossip:
+
+1. It waits until gossip shows exactly N servers of its data centre that expect N servers. It
+   *proposes* this set of names, and replaces the proposal whenever gossip shows another such set.
+   Once all members propose its set (or one has locked it), it *locks* the set, and never another.
+2. It publishes a digest of the set, and waits until all members of the set have published the same
+   one (or one of them has reached step 3). It does without members that have failed meanwhile, if
+   the others are a majority.
+3. A majority has locked the set for good. The set is *agreed*, and Raft starts with it.
+
+A server can safely give up a proposal, because steps 2 and 3 count only locks. Proposals exist to
+delay the lock: they keep a server from locking a set with a member that has just died, or that sees
+other servers. A lock is never given up, because a server that seems to have failed may have counted
+that lock, and started Raft.
+
+If two servers still lock different sets, each waits for the other. No cluster starts then, and the
+log says what to do. A registry and another replicated object do not start a cluster together, nor
+do servers with and without access control.
+
+Raft does the rest (`quorum._core.extensions.identity`). It gives the cluster its ID, and tells a
+server that has lost its disk from the one that had its name before.
+
+Every agent publishes that ID and remembers it, also a client agent and a server without data. A
+server that has heard of an ID never takes the steps above. It asks the leader to admit it,
+and then takes part in Raft with an empty log (`catalog._cluster.autopilot`).
+
+A sole founder (N is 1) needs no other server. If it has lost its disk, it could therefore found a
+second cluster while its first one lives on. To prevent that, the other servers keep calling it
+while it is gone, and it listens for such a call before step 3. If the other servers are down too,
+the founder cannot distinguish this from its first start. So they log a warning as long as it has
+`bootstrap_expect=1`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable
+
+from attrs import evolve, field, frozen
+
+from catalog._cluster.metadata import OBJECT, KnownAgent, describe_kinds, describe_unprotected
+
+
+@frozen
+class BootstrapState:
+    """The progress of a server in the steps above, which it must not forget."""
+
+    name: str
+    cluster: str
+    voters: tuple[str, ...] = ()
+    """The set that it has locked, sorted; empty: none yet, or it has joined a cluster."""
+    agreed: bool = False
+    """True if it takes part in Raft: the set is agreed, or it was admitted."""
+    cluster_id: str = ""
+    """The cluster ID in this server's log.
+
+    It is saved here too, because gossip starts before Raft.
+    """
+    founders: dict[str, str] = field(factory=dict, hash=False)
+    """The addresses of other servers that would bootstrap alone if they lost their disks."""
+    proposal: tuple[str, ...] = ()
+    """The set that it proposes, sorted; empty: none yet, or it has locked a set."""
+    kind: str = OBJECT
+    """The kind of the server. The files of release 0.5 lack it, also those of a registry."""
+
+    @property
+    def digest(self) -> str:
+        """The digest of the locked set for gossip, or "?" and that of the proposal, or empty."""
+        return f"?{_digest(self.proposal)}" if self.proposal else _digest(self.voters)
+
+
+def _digest(names: tuple[str, ...]) -> str:
+    return hashlib.sha256(json.dumps(names).encode()).hexdigest()[:16] if names else ""
+
+
+@frozen
+class Pending:
+    """The condition that a server waits for."""
+
+    text: str
+    problem: bool = False
+    """True if an operator has to act."""
+    servers: tuple[str, ...] = ()
+    """The servers of an existing cluster, which can admit this one."""
+
+
+def advance(
+    state: BootstrapState,
+    expect: int,
+    known: Iterable[KnownAgent],
+    *,
+    cluster_id: str = "",
+    expects_call: bool = False,
+) -> tuple[BootstrapState, Pending | None]:
+    """Take the steps that are possible; return the progress, and what to wait for (`None`: done).
+
+    Args:
+        state: the progress so far.
+        expect: the number of servers that bootstrap the cluster, including this one; 0: this server
+            only joins an existing cluster.
+        known: all servers of its data centre in gossip, including itself, failed ones, and those
+            that have left.
+        cluster_id: the cluster that it has heard of; empty: none.
+        expects_call: a former cluster of this server calls it, or has not had the time to.
+
+    """
+    by_name = sorted(known, key=lambda one: one.name)
+    if state.agreed:
+        return state, None
+    me = state.name
+    if cluster_id:
+        return evolve(state, voters=(), proposal=()), _join(me, cluster_id, by_name)
+    if not state.voters:
+        state, waits = _lock(state, expect, by_name)
+        if waits is not None:
+            return state, waits
+    if expects_call and len(state.voters) == 1:
+        return state, Pending(
+            f"{me} has no data, and starts a new cluster once no server of a former one calls it"
+        )
+    return _agree(state, by_name)
+
+
+def _join(me: str, cluster_id: str, known: list[KnownAgent]) -> Pending:
+    """Return the servers to ask for admission. A cluster whose servers are down still exists."""
+    servers = tuple(
+        one.name
+        for one in known
+        if one.alive and one.metadata.agreed and one.metadata.cluster_id == cluster_id
+    )
+    if not servers:
+        return Pending(
+            f"{me} waits for the servers of this cluster (ID {cluster_id}): none of them is alive; "
+            f"start them with their data, or restore a backup",
+            problem=True,
+        )
+    return Pending(f"{me} asks {', '.join(servers)} to admit it to their cluster", servers=servers)
+
+
+def _lock(
+    state: BootstrapState, expect: int, known: list[KnownAgent]
+) -> tuple[BootstrapState, Pending | None]:
+    """Propose a set of initial voters, and lock it once all its members propose it (step 1)."""
+    me = state.name
+    digests = {one.name: one.metadata.digest for one in known if one.name != me}
+    if not (state.proposal and _digest(state.proposal) in digests.values()):
+        state, waits = _propose(state, expect, [one for one in known if one.alive])
+        if waits is not None:
+            return state, waits
+    missing = [name for name in state.proposal if name != me and digests.get(name) != state.digest]
+    if missing and _digest(state.proposal) not in digests.values():
+        return state, Pending(
+            f"{me} waits until {', '.join(missing)} see the same servers: "
+            f"{', '.join(state.proposal)}"
+        )
+    return evolve(state, voters=state.proposal, proposal=()), None
+
+
+def _propose(
+    state: BootstrapState, expect: int, living: list[KnownAgent]
+) -> tuple[BootstrapState, Pending | None]:
+    """Propose the living servers, if they are the expected ones."""
+    me = state.name
+    unlike = [one for one in living if one.name != me and one.metadata.expect not in (expect, 0)]
+    if not expect:
+        return state, Pending(
+            f"{me} waits for a cluster to join: bootstrap_expect is 0, and no known server "
+            "belongs to a cluster"
+        )
+    if unlike:
+        return state, Pending(
+            f"{me} expects {expect} servers, but {unlike[0].name} expects "
+            f"{unlike[0].metadata.expect}: start all of them with the same bootstrap_expect",
+            problem=True,
+        )
+    servers = [one for one in living if one.metadata.expect]
+    own = next((one.metadata.kind for one in servers if one.name == me), "")
+    strangers = [one for one in servers if own and one.metadata.kind != own]
+    servers = [one for one in servers if one not in strangers]
+    if strangers and len(servers) < expect:
+        text = describe_kinds(me, own, strangers[0].name, strangers[0].metadata.kind)
+        return state, Pending(text, problem=True)
+    by_access = {one.metadata.access_control: one.name for one in servers}
+    if len(by_access) > 1:
+        return state, Pending(describe_unprotected(by_access[False], by_access[True]), problem=True)
+    names = ", ".join(one.name for one in servers)
+    if len(servers) > expect:
+        return state, Pending(
+            f"{len(servers)} servers are here ({names}) where {expect} are expected; no cluster "
+            f"starts: stop {len(servers) - expect} of them, or expect {len(servers)} on all",
+            problem=True,
+        )
+    if len(servers) < expect:
+        missing = expect - len(servers)
+        return state, Pending(f"{me} waits for {missing} more servers; here are: {names}")
+    proposal = tuple(one.name for one in servers)
+    for one in living:
+        if one.metadata.agreed and one.metadata.digest != _digest(proposal):
+            return state, Pending(f"{me} waits for the cluster that {one.name} is starting")
+    return evolve(state, proposal=proposal), None
+
+
+def _agree(state: BootstrapState, known: list[KnownAgent]) -> tuple[BootstrapState, Pending | None]:
+    """Agree once the initial voters have published the same digest (steps 2 and 3)."""
+    confirmed = {
+        one.name: one.metadata.agreed
+        for one in known
+        if one.alive and one.metadata.digest == state.digest
+    } | {state.name: False}
+    failed = {one.name for one in known if not one.alive}
+    missing = [name for name in state.voters if name not in confirmed]
+    has_majority = 2 * len(missing) < len(state.voters)
+    if any(confirmed.values()) or (has_majority and failed.issuperset(missing)):
+        return evolve(state, agreed=True), None
+    return state, Pending(
+        f"{state.name} waits until {', '.join(missing)} confirm that they start the cluster "
+        f"together; if that never comes, the servers saw different sets: stop all, empty their "
+        f"directories, start again"
+    )

@@ -1,0 +1,256 @@
+"""The task that bootstraps a cluster with other servers, or joins an existing one.
+
+`catalog._cluster.bootstrap` decides the steps. Here each step is first made durable, and then
+published by gossip.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import cycle
+from logging import ERROR, INFO, WARNING
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+from attrs import Factory, define, evolve
+
+import rumor
+from catalog._cluster.bootstrap import BootstrapState, Pending, advance
+from catalog._cluster.data_directory import DataDirectory
+from catalog._cluster.members import KnownAgents
+from catalog._cluster.operator import Operator
+from catalog._cluster.status import AgentStatus
+from catalog._config.agent import AgentConfig
+from catalog._log import log_event
+from catalog._port.connections import Connections
+from catalog._port.network import Network
+from catalog.errors import CatalogError, StartError
+from catalog.limits import SERVERS_MAX
+from quorumkit._addresses import Address, format_address, parse_address
+from quorumkit._cluster_ids import succeeds
+
+if TYPE_CHECKING:
+    from quorum import Server
+    from quorum.net import Link
+
+
+JOIN_SECONDS: Final = 2.0
+"""Pause between two attempts to join."""
+JOIN_SECONDS_MAX: Final = 15.0
+"""Limit for one server's answer: it may have to wait for a leader first."""
+LOOK_SECONDS, LOOK_SECONDS_MAX = 0.05, 2.0
+"""Pause between two requests for the Raft configuration, and the limit for an answer."""
+CALL_SECONDS, CALL_SECONDS_MAX = 0.25, 1.0
+"""Pause between two calls to a sole founder that is gone (`call_founders`), and their timeout."""
+ANNOUNCE_SECONDS: Final = 1.0
+"""Pause between two announcements of a recovery, and the limit for an answer."""
+ANNOUNCED_MAX: Final = 16
+"""The number of agents that are told of a recovery at the same time."""
+LOGGED_MAX: Final = 8
+"""The number of recent messages that are not logged again."""
+FOUNDER_WARNING: Final = (
+    "%(server)s runs with bootstrap_expect=1, so it founds a second cluster if it returns without "
+    "its data while the other servers cannot reach it: remove that setting, and name the others in "
+    "its join"
+)
+
+
+@define(eq=False)
+class BootstrapTask:
+    """Bootstraps a cluster or joins one."""
+
+    _config: AgentConfig
+    _home: DataDirectory
+    _gossip: rumor.Agent
+    _agents: KnownAgents
+    _network: Network
+    _refusal: str = ""
+    """The reason why the last request to join failed."""
+    _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
+
+    async def run(self, waiting: Callable[[str], None]) -> None:
+        """Return once the server can take part in Raft; call `waiting` with what it waits for."""
+        while (waits := await self._advance()) is not None:
+            self._log(waits.text, ERROR if waits.problem else INFO)
+            waiting((waits.servers and self._refusal) or waits.text)
+            if await self._join(waits.servers, waiting):
+                continue
+            with trio.move_on_after(JOIN_SECONDS if waits.servers else CALL_SECONDS):
+                await self._agents.wait_change()
+
+    async def _advance(self) -> Pending | None:
+        """Take the steps that are possible now; return what to wait for then."""
+        config, home = self._config, self._home
+        while True:
+            servers = [
+                known
+                for known in self._agents.known.values()
+                if known.server and known.metadata.datacenter == config.datacenter
+            ]
+            state, waits = advance(
+                home.state,
+                config.bootstrap_expect,
+                servers,
+                cluster_id=self._agents.identity.id,
+                expects_call=self._network.expects_call,
+            )
+            if state == home.state:
+                return waits
+            await self._save(proposal=state.proposal, voters=state.voters, agreed=state.agreed)
+            if names := ", ".join(state.voters):
+                step = "have agreed" if state.agreed else "are chosen"
+                text = "%(server)s: the initial voters %(voters)s %(step)s"
+                log_event(INFO, "founding", text, server=config.name, voters=names, step=step)
+
+    async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
+        """Ask these servers, one after the other, to be admitted; return whether one did."""
+        me, ours = self._agents.me, self._agents.me.metadata
+        for name in servers:
+            known = self._agents.known.get(name)
+            if known is None:
+                continue
+            try:
+                with trio.fail_after(JOIN_SECONDS_MAX):
+                    await self._network.connections.call(
+                        known.address, Operator.admit, me.name, ours.kind, ours.access_control
+                    )
+            except (CatalogError, ValueError, trio.TooSlowError) as error:
+                why = str(error) or "it does not answer"
+                text = self._refusal = f"{name} does not admit {me.name} yet: {why}"
+                self._log(text, ERROR if isinstance(error, ValueError) else INFO)
+                waiting(text)
+            else:
+                await self._save(agreed=True, cluster_id="")  # the cluster ID comes with the log
+                text = "%(server)s: admitted by %(peer)s"
+                log_event(INFO, "admitted", text, server=self._config.name, peer=name)
+                return True
+        return False
+
+    async def _save(self, **changes: Any) -> None:
+        await self._home.remember(**changes)
+        await publish(self._gossip, self._agents, self._home.state)
+
+    def _log(self, text: str, level: int) -> None:
+        if text not in self._logged:
+            self._logged.append(text)
+            log_event(level, "not_founded", "%(reason)s", reason=text)
+
+
+async def publish(gossip: rumor.Agent, agents: KnownAgents, state: BootstrapState) -> None:
+    """Bring an agent's metadata up to date with its cluster and its saved state."""
+    agents.read()
+    old, cluster_id = agents.me.metadata, state.cluster_id or agents.identity.id
+    new = evolve(old, cluster_id=cluster_id, digest=state.digest, agreed=state.agreed)
+    if new != old and agents.me.alive:
+        try:
+            await gossip.set_meta(new.to_meta())
+        except rumor.MetaTooLarge as error:
+            raise StartError(f"shorten the setting `meta`: {error}") from error
+
+
+async def follow_servers(agents: KnownAgents, links: Link) -> None:
+    """Tell the Raft links the addresses of the other servers of this cluster.
+
+    A server that does not take part in Raft yet answers no connection. The links do not get its
+    address, because they would wait for it before a bootstrap.
+    """
+    while True:
+        for name, address in agents.servers.items():
+            if name != agents.me.name and agents.known[name].metadata.agreed:
+                links.learn(name, format_address(address))
+        await agents.wait_change()
+
+
+async def call_founders(
+    gossip: rumor.Agent, agents: KnownAgents, home: DataDirectory, server: Server
+) -> None:
+    """Keep calling each sole founder that is gone, so that it founds no second cluster.
+
+    A server with `bootstrap_expect=1` would do so if it returned with an empty disk.
+
+    Gossip itself tries failed members too rarely, and forgets them in a restart. The calls go on
+    until the founder takes part in Raft. That gossip shows it as alive is not enough, because it
+    may have refuted its failure without learning of any other member.
+    """
+    while True:
+        founders = _founders(home.state, agents)
+        if founders != home.state.founders:
+            for name in sorted(founders.keys() - home.state.founders.keys()):
+                log_event(WARNING, "lone_founder", FOUNDER_WARNING, server=name)
+            await home.remember(founders=founders)
+            continue
+        if not founders or not agents.me.alive:
+            await agents.wait_change()
+            continue
+        silent = server.statistics().silent
+        gone = {
+            name: parse_address(address)
+            for name, address in founders.items()
+            if name in silent or not (name in agents.servers and agents.known[name].metadata.agreed)
+        }
+        if gone:
+            with (
+                trio.move_on_after(CALL_SECONDS_MAX),
+                suppress(rumor.JoinFailed, rumor.AgentClosed),
+            ):
+                await gossip.rejoin(gone)
+        await trio.sleep(CALL_SECONDS)
+
+
+def _founders(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
+    """Return the addresses of the other sole founders; gossip overrides what was saved."""
+    saved = [pair for pair in state.founders.items() if pair[0] not in agents.known]
+    known = [
+        (name, format_address(one.address))
+        for name, one in agents.present.items()
+        if one.metadata.expect == 1 and name != state.name
+    ]
+    return dict([*known, *saved][:SERVERS_MAX])
+
+
+async def announce_recovery(agents: KnownAgents, connections: Connections) -> None:
+    """Tell the new cluster ID to the agents that still publish the one from before a recovery.
+
+    Any request does that, because the handshake of its connection contains the ID.
+
+    Gossip ignores a recovered server at a new address until the old address counts as failed.
+    Meanwhile old servers could return, and give their data to the new ones.
+    """
+
+    async def call(address: Address) -> None:
+        with trio.move_on_after(ANNOUNCE_SECONDS), suppress(CatalogError):
+            await connections.call(address, AgentStatus.info)
+
+    while True:
+        behind = [
+            one
+            for one in agents.known.values()
+            if one.alive and succeeds(agents.identity.id, one.metadata.cluster_id)
+        ]
+        if not behind:
+            await agents.wait_change()
+            continue
+        # Call the old servers last: they never publish the new ID, so they would always fill the
+        # list.
+        behind.sort(key=lambda one: one.metadata.agreed)
+        async with trio.open_nursery() as nursery:
+            for one in behind[:ANNOUNCED_MAX]:
+                nursery.start_soon(call, one.address)
+        await trio.sleep(ANNOUNCE_SECONDS)
+
+
+async def wait_removed(name: str, agents: KnownAgents, connections: Connections) -> None:
+    """Wait until the others have removed server `name` from the Raft configuration.
+
+    Until then its vote may be needed. The last server is never removed.
+    """
+    others = [address for other, address in agents.servers.items() if other != name]
+    # Ask the others, because the removed server may never learn of it.
+    for address in cycle(others):
+        with trio.move_on_after(LOOK_SECONDS_MAX), suppress(CatalogError):
+            report = await connections.call(address, Operator.peers)
+            if name not in [peer.name for peer in report.peers]:
+                return
+        await trio.sleep(LOOK_SECONDS)

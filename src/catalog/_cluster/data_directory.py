@@ -1,0 +1,179 @@
+"""The data directory of an agent, and what a server saves about its cluster.
+
+    data_dir/
+    ├── lock             held while an agent uses the directory
+    ├── bootstrap.json   see `catalog._cluster.bootstrap`
+    ├── keyring.json     see `catalog._cluster.keyring`
+    ├── members.json     see `catalog._cluster.remembered`
+    ├── members-wan      see `catalog._wan.pool`
+    ├── node-id          see `catalog._config.node_id`
+    ├── permissions.json see `catalog._node.access.known_tokens`
+    ├── registrations    see `catalog._node.local.persistence`
+    └── raft/            see `quorum.storage`
+
+The progress of the bootstrap is on the disk before others learn of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import trio
+from attrs import define, evolve, field
+
+import quorum
+from catalog._cluster.bootstrap import BootstrapState
+from catalog._cluster.metadata import OBJECT, REGISTRY
+from catalog._config.agent import AgentConfig
+from catalog._config.saved_files import SavedFile
+from catalog.errors import AgentFailed, StartError
+from quorumkit._system import lock_file, sync_directory
+
+if TYPE_CHECKING:
+    from quorum.storage import Storage
+
+RECORD = "bootstrap.json"
+JOURNAL_FILES = "journal-*[0-9]"
+"""Matches the files of Raft's journal, except a temporary one that a crash has left."""
+REMEDY = "restore it, or start with an empty directory under a new name"
+OLD_REGISTRY = (
+    "a registry of release 0.5 (or of `open_replica`), which this registry cannot read. Run 0.5 on "
+    "it, start this release beside it with an empty directory, and copy the data with `catalog "
+    "import-consul --from HTTP_ADDRESS`; see 'Moving in from 0.5' in apps/agent/docs/production.md"
+)
+
+
+@define
+class DataDirectory:
+    """The disk of a server; without a directory everything is lost when it stops."""
+
+    directory: Path | None
+    state: BootstrapState
+    _saving: trio.Lock = field(factory=trio.Lock, init=False)
+
+    async def remember(self, **changes: Any) -> None:
+        """Change these fields of the state; they are durable when this returns.
+
+        Raises:
+            AgentFailed: the file cannot be written.
+
+        """
+        async with self._saving:
+            state = evolve(self.state, **changes)
+            if self.directory is not None:
+                try:
+                    await trio.to_thread.run_sync(_file(self.directory).save, state)
+                except OSError as error:
+                    raise AgentFailed(str(error)) from error
+            self.state = state
+
+    def open_storage(self) -> Storage:
+        """Open the storage of Raft; only after the bootstrap."""
+        state = self.state
+        # A server that was admitted starts with an empty log, and receives the members with it.
+        members = quorum.lowlevel.Members(voters=state.voters)
+        if self.directory is None:
+            return quorum.lowlevel.MemoryStorage(members=members)
+        # An existing journal already has the members, and would warn if it were given outdated
+        # ones.
+        return quorum.lowlevel.JournalStorage(
+            self.directory / "raft",
+            node=state.name,
+            cluster=state.cluster,
+            members=None if _has_journal(self.directory) else members,
+        )
+
+
+@asynccontextmanager
+async def open_data_directory(
+    config: AgentConfig, kind: str = REGISTRY
+) -> AsyncIterator[DataDirectory]:
+    """Lock and read a server's directory; unlock it when the block ends.
+
+    Raises:
+        StartError: the directory cannot be used, or belongs to another server or kind of server.
+
+    """
+    blank = BootstrapState(config.name, config.cluster, kind=kind)
+    directory = config.data_dir
+    if directory is None or not config.server:
+        yield DataDirectory(None, blank)
+        return
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        lock = lock_file(directory / "lock")
+    except BlockingIOError as error:
+        raise StartError(
+            f"data_dir {directory} is in use by another agent; stop it, or use another one"
+        ) from error
+    except OSError as error:
+        raise StartError(f"data_dir {directory} cannot be used: {error.strerror}") from error
+    with lock:
+        _take_restored_journal(directory)
+        state = _read(directory, blank)
+        fresh = state is None or not (state.voters or state.agreed)
+        if fresh and not config.bootstrap_expect and not config.join:
+            raise StartError(
+                f"data_dir {directory} has no data: say in bootstrap_expect how many servers start "
+                f"the cluster, 1, 3 or 5, or in join where the one is that this server is to join"
+            )
+        home = DataDirectory(directory, state or blank)
+        if state is None or state.kind != kind:
+            await home.remember(kind=kind)
+        yield home
+
+
+def _file(directory: Path) -> SavedFile[BootstrapState]:
+    return SavedFile(directory, RECORD, BootstrapState, REMEDY)
+
+
+def _has_journal(directory: Path) -> bool:
+    return any((directory / "raft").glob(JOURNAL_FILES))
+
+
+def _take_restored_journal(directory: Path) -> None:
+    """Move the files of `quorum backup restore` into `raft`; after a crash, continue with that.
+
+    That command cannot know which kind of server will use the empty directory that it is given.
+    """
+    # A directory with `applied` or `state` belongs to `quorum.serve` or SQLite, and stays theirs.
+    if any((directory / name).exists() for name in ("raft", "applied", "state")):
+        return
+    unfinished = directory / "raft.new"
+    if not (unfinished.exists() or any(directory.glob(JOURNAL_FILES))):
+        return
+    try:
+        unfinished.mkdir(mode=0o700, exist_ok=True)
+        for pattern in (JOURNAL_FILES, "snapshot-*[0-9]", "reserve"):
+            for file in sorted(directory.glob(pattern)):
+                file.rename(unfinished / file.name)
+        sync_directory(unfinished)
+        unfinished.rename(directory / "raft")
+        sync_directory(directory)
+    except OSError as error:
+        raise StartError(f"the restored data in {directory} cannot be used: {error}") from error
+
+
+def _read(directory: Path, blank: BootstrapState) -> BootstrapState | None:
+    state = _file(directory).load()
+    # The journal counts for more than the saved state: `quorum backup restore` writes only a
+    # journal, and an operator may delete only the journal.
+    has_journal = _has_journal(directory)
+    if state is None:
+        return evolve(blank, agreed=True) if has_journal else None
+    if (state.name, state.cluster) != (blank.name, blank.cluster):
+        raise StartError(
+            f"data_dir {directory} belongs to server {state.name!r} of cluster {state.cluster!r}, "
+            f"not to {blank.name!r} of {blank.cluster!r}: correct the name, or use another "
+            f"directory"
+        )
+    if has_journal and state.kind != blank.kind:
+        reason = OLD_REGISTRY if state.kind == OBJECT else "a registry: use another directory"
+        raise StartError(f"data_dir {directory} is unchanged, because it has the data of {reason}")
+    # The journal was lost. Forget the initial voters, so that they do not found the cluster again.
+    if state.cluster_id and not has_journal:
+        return evolve(state, voters=(), agreed=False)
+    return evolve(state, agreed=True) if has_journal else state

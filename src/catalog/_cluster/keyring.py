@@ -1,0 +1,187 @@
+"""Gossip keys: one request changes those of all agents, which keep them for a restart.
+
+    data_dir/keyring.json       {"encrypt": fingerprint of the setting, "keys": [base64, ...]}
+    data_dir/keyring-wan.json   the same for gossip between data centres
+
+The first key encrypts, and all of them decrypt. The file is written when the keys are changed by a
+request to the whole cluster, before the agent confirms it. As long as the setting `encrypt` (or
+`encrypt_wan`) is the same as then, the keys in the file are used: otherwise an agent would return
+with a key that the cluster has given up. If the setting was changed since then, it is used, and the
+keys in the file only decrypt. So a wrong key can be corrected in the configuration.
+"""
+
+from __future__ import annotations
+
+import base64
+import os
+from collections.abc import Awaitable, Callable, Iterable
+from logging import WARNING
+from typing import Final
+
+from attrs import field, frozen
+from attrs.validators import min_len
+
+import rumor
+from catalog._callers import READ, WRITE, Need
+from catalog._config.agent import AgentConfig
+from catalog._config.saved_files import SavedFile
+from catalog._log import log_event
+from catalog._members import KeyAction, KeysReport
+from catalog.errors import Indeterminate, StartError, Unavailable
+from rumor.wire import KEYS_MAX
+
+FILE: Final = "keyring.json"
+FILE_WAN: Final = "keyring-wan.json"
+
+
+@frozen
+class SavedKeys:
+    """The content of a keyring's file."""
+
+    encrypt: str
+    """The fingerprint of the setting when the keys were changed; empty if there was none."""
+    keys: tuple[str, ...] = field(repr=False, validator=min_len(1))
+    """The keys as base64; the first one encrypts."""
+
+    def __attrs_post_init__(self) -> None:
+        self.decoded()
+
+    def decoded(self) -> tuple[bytes, ...]:
+        """Return the keys; raise `ValueError` if one is not base64."""
+        return tuple(base64.b64decode(text, validate=True) for text in self.keys)
+
+
+class StoredKeyring(rumor.Keyring):
+    """A keyring whose changes are written to a file."""
+
+    def __init__(
+        self, file: SavedFile[SavedKeys], setting: str, primary: bytes, *others: bytes
+    ) -> None:
+        self._file = file
+        self._setting = setting
+        self._is_loaded = False
+        super().__init__(primary, *others)
+        self._is_loaded = True
+
+    def install(self, key: bytes) -> None:
+        """See `rumor.Keyring.install`."""
+        if self._is_loaded and key not in self.keys:
+            rumor.Keyring(self.primary, *self.keys).install(key)  # raises if that is not possible
+            self._write(self.primary, (*self.keys, key))
+        super().install(key)
+
+    def use(self, key: bytes) -> None:
+        """See `rumor.Keyring.use`."""
+        if key in self.keys:
+            self._write(key, self.keys)
+        super().use(key)
+
+    def remove(self, key: bytes) -> None:
+        """See `rumor.Keyring.remove`."""
+        if key != self.primary:
+            self._write(self.primary, tuple(one for one in self.keys if one != key))
+        super().remove(key)
+
+    def _write(self, primary: bytes, keys: tuple[bytes, ...]) -> None:
+        others = [one for one in keys if one != primary]
+        texts = tuple(base64.b64encode(one).decode() for one in (primary, *others))
+        try:
+            self._file.save(SavedKeys(self._setting, texts))
+        except OSError as error:
+            raise rumor.ConfigError(
+                f"{self._file} cannot be written ({os.strerror(error.errno or 0)}): the keys are "
+                f"the same as before"
+            ) from error
+
+
+def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | None:
+    """Return the keys of an agent, or those between data centres; `None`: gossip is not encrypted.
+
+    Raises:
+        StartError: the file is damaged or cannot be read.
+
+    """
+    text = config.encrypt_wan if wan else config.encrypt
+    encrypt = None if text is None else base64.b64decode(text)
+    try:
+        if secret := config.read_secret():
+            from quorumkit._secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
+
+            return rumor.Keyring(*derive_keys(secret, "WAN gossip" if wan else "gossip"))
+        if config.data_dir is None:
+            return None if encrypt is None else rumor.Keyring(encrypt)
+        name, remedy = FILE_WAN if wan else FILE, "restore it, or delete it"
+        file = SavedFile(config.data_dir, name, SavedKeys, remedy)
+        setting = "" if encrypt is None else rumor.Keyring.fingerprint(encrypt)
+        saved = file.load()
+        stored_setting, keys = ("", ()) if saved is None else (saved.encrypt, saved.decoded())
+        if encrypt is not None and setting != stored_setting:
+            if keys and encrypt != keys[0]:
+                text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
+                log_event(WARNING, "key_changed", text, node=config.name, file=str(file))
+            keys = (encrypt, *(key for key in keys if key != encrypt))[:KEYS_MAX]
+        elif encrypt is not None and encrypt not in keys:
+            text = (
+                "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "
+                "current key, or this agent cannot join after losing that file"
+            )
+            log_event(WARNING, "key_outdated", text, node=config.name, file=str(file))
+        return StoredKeyring(file, setting, *keys) if keys else None
+    except rumor.ConfigError as error:
+        raise StartError(f"gossip has no keys: {error}") from error
+
+
+def need_for_keys(_self: object, action: KeyAction) -> Need:
+    """Return the permission for `change_keys`."""
+    return Need("keyring", READ if action is KeyAction.LIST else WRITE)
+
+
+async def change_keys(
+    gossip: rumor.Agent,
+    config: AgentConfig,
+    action: KeyAction,
+    key: bytes,
+    *,
+    force: bool,
+    expected: Callable[[], Awaitable[Iterable[str]]] | None = None,
+) -> KeysReport:
+    """List or change the keys of a gossip pool.
+
+    Without `force`, a change that would lock out a failed member is refused. After a restart of all
+    servers gossip has forgotten those, so `expected` may name the agents that belong to the pool.
+
+    Raises:
+        ValueError: gossip is not encrypted, or the key is invalid; nothing was changed.
+        Unavailable: some agents are out of reach; the request can be repeated.
+
+    """
+    if action is not KeyAction.LIST and config.read_secret():  # a restart would undo it
+        raise ValueError("the gossip keys come from the secret: replace that instead")
+    if not force and action not in (KeyAction.LIST, KeyAction.INSTALL):
+        missing = {*await expected()} - gossip.members.keys() if expected else set()
+        missing |= {name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD}
+        if missing:
+            raise Unavailable(
+                f"gossip does not reach {', '.join(sorted(missing))}: they would be locked out, so "
+                f"no key was changed. Wait until `catalog members` shows them alive, or use "
+                f"--force (HTTP: ?force) and set `encrypt` to the new key on those nodes"
+            )
+    try:
+        if action is KeyAction.LIST:
+            report = await gossip.keys.list()
+        elif action is KeyAction.INSTALL:
+            report = await gossip.keys.install(key)
+        elif action is KeyAction.USE:
+            report = await gossip.keys.use(key, force=force)
+        elif action is KeyAction.REMOVE:
+            report = await gossip.keys.remove(key, force=force)
+        else:
+            report = await gossip.keys.rotate(key, force=force)
+    except rumor.KeysIncomplete as error:
+        kind = Indeterminate if error.has_begun else Unavailable
+        raise kind(error.reason) from error
+    except rumor.ConfigError as error:
+        raise ValueError(str(error)) from error
+    return KeysReport(
+        len(report.held), dict(report.keys), dict(report.primary), tuple(report.silent)
+    )

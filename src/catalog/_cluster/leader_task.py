@@ -1,0 +1,98 @@
+"""Work that only the leader does: when it becomes leader, after changes, and at intervals."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from logging import INFO, WARNING
+from typing import Any, Final
+
+import trio
+
+import quorum
+from catalog._log import log_event
+from quorum import ProposalError, QuorumError, Stopped
+from quorum.errors import NotLeader
+from quorumkit._nursery import background_tasks
+
+PAUSE_SECONDS_MIN: Final = 0.001
+"""The shortest pause. A pause of only a rounding error would not advance a virtual clock."""
+RETRY_SECONDS: Final = 0.5
+RETRY_SECONDS_MAX: Final = 60.0
+"""The pause after an error. If the error is not an outage, the pause doubles up to the maximum."""
+GRACE_SECONDS: Final = 60.0
+"""For this time after its start an agent does not conclude from gossip that a node is gone."""
+
+
+def check_leader(server: quorum.Server) -> None:
+    """Raise `NotLeader` unless this server leads."""
+    if not server.is_leader:
+        raise NotLeader(server.leader)
+
+
+async def repeat_while_leading(
+    server: quorum.Server,
+    work: Callable[[], Awaitable[float]],
+    *,
+    wait_change: Callable[[], Awaitable[None]],
+) -> None:
+    """Repeat some work while this server leads, until cancelled.
+
+    The work lives for one term: it begins when the state has all acknowledged writes, and is
+    cancelled when the leadership ends.
+
+    Args:
+        server: the Raft server.
+        work: returns the seconds until it is due again. After an error it is repeated.
+        wait_change: waits for a change that makes the work due.
+
+    """
+    with suppress(Stopped):
+        seen = await server.wait_role_change()
+        while True:
+            async with background_tasks() as nursery:
+                term = _term_as_leader(seen)
+                if term is not None:
+                    nursery.start_soon(_repeat, server, work, wait_change)
+                while _term_as_leader(seen) == term:
+                    seen = await server.wait_role_change(seen)
+
+
+def _term_as_leader(announced: Any) -> int | None:
+    return announced.term if announced.role is quorum.Role.LEADER else None
+
+
+async def _repeat(
+    server: quorum.Server,
+    work: Callable[[], Awaitable[float]],
+    wait_change: Callable[[], Awaitable[None]],
+) -> None:
+    """Repeat the work of one term, once the state is current."""
+    due, is_current, pause = trio.Event(), False, RETRY_SECONDS
+
+    async def follow_changes() -> None:
+        while True:
+            await wait_change()
+            due.set()
+
+    async with background_tasks() as nursery:
+        nursery.start_soon(follow_changes)
+        while True:
+            due = trio.Event()
+            try:
+                if not is_current:
+                    await server.read_barrier()
+                    is_current = True
+                check_leader(server)
+                seconds, pause = await work(), RETRY_SECONDS
+            except (ProposalError, Stopped) as error:
+                text = "the leader's work was interrupted: %(error)s"
+                log_event(INFO, "work_interrupted", text, error=str(error))
+                seconds = RETRY_SECONDS
+            except QuorumError as error:
+                # For example `Refused`. Back off, because each attempt may add a log entry.
+                seconds = pause = min(2 * pause, RETRY_SECONDS_MAX)
+                text = "the leader's work failed, and is repeated in %(seconds)g s: %(error)s"
+                log_event(WARNING, "work_failed", text, seconds=pause, error=str(error))
+            with trio.move_on_after(max(PAUSE_SECONDS_MIN, seconds)):
+                await due.wait()

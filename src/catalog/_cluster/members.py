@@ -1,0 +1,154 @@
+"""The agents that this one knows: the members of the gossip pool with their metadata.
+
+Each one is decoded only when it changes, because every request uses them. Members with invalid
+metadata are ignored and logged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from logging import WARNING
+
+import trio
+
+import rumor
+from catalog._cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
+from catalog._log import log_event
+from catalog._members import MemberHealth
+from catalog._port.identity import ClusterIdentity
+from catalog.errors import ProtocolError
+from quorumkit._addresses import Address
+from quorumkit._cluster_ids import split_id
+
+
+class KnownAgents:
+    """The known agents, sorted by name."""
+
+    def __init__(self, gossip: rumor.Agent, identity: ClusterIdentity) -> None:
+        self.identity = identity
+        self.known: Mapping[str, KnownAgent] = {}
+        """All agents, including those that failed or left."""
+        self.present: Mapping[str, KnownAgent] = {}
+        """All servers, and the client agents that have not left. Thousands may leave in a day."""
+        self.servers: Mapping[str, Address] = {}
+        """The live servers of this agent's Raft cluster, with their addresses."""
+        self.conflicting: tuple[str, ...] = ()
+        """The live servers with the data of another cluster, such as that before a recovery."""
+        self.missed_others = False
+        """True if the agent knew of other members at its start, and reached none of them."""
+        self._members: Mapping[str, rumor.Member] = {}
+        """The members that were decoded last."""
+        self._gossip = gossip
+        self._invalid: dict[str, int] = {}
+        """Members with invalid metadata, with the incarnation that was logged."""
+        self._wakeup = trio.Event()
+        identity.on_change = self._sort_out
+        self.read()
+
+    @property
+    def bootstrapped(self) -> list[Address]:
+        """The addresses of the other living servers that take part in Raft."""
+        return [
+            one.address
+            for name, one in self.present.items()
+            if name in self.servers and one.metadata.agreed and name != self._gossip.name
+        ]
+
+    @property
+    def me(self) -> KnownAgent:
+        """This agent."""
+        return self.known[self._gossip.name]
+
+    def is_foreign(self, agent: KnownAgent) -> bool:
+        """Return true for a server with the data of another cluster."""
+        return agent.metadata.agreed and agent.metadata.cluster_id not in ("", self.identity.id)
+
+    async def wait_change(self) -> None:
+        """Wait until something changes from now on."""
+        await self._wakeup.wait()
+
+    def wake(self) -> None:
+        """End all calls of `wait_change`."""
+        self._wakeup.set()
+        self._wakeup = trio.Event()
+
+    async def run(self) -> None:
+        """Follow gossip until cancelled."""
+        async with self._gossip.subscribe(records=False) as events:
+            async for _ in events:
+                self.read()
+
+    def read(self) -> None:
+        """Update the agents from gossip now."""
+        if self._members is self._gossip.members:
+            return
+        before, self._members = self._members, self._gossip.members
+        changed = {name: one for name, one in self._members.items() if before.get(name) is not one}
+        news = {name: self._decode(one) for name, one in changed.items()}
+        if len(before) + sum(name not in before for name in changed) > len(self._members):
+            for name in before.keys() - self._members.keys():  # gossip has forgotten it
+                news[name] = None
+                self._invalid.pop(name, None)
+        news = {name: one for name, one in news.items() if one != self.known.get(name)}
+        if news:
+            self.known = _updated(self.known, news)
+            present = {
+                name: one if one and _is_present(one) else None for name, one in news.items()
+            }
+            self.present = _updated(self.present, present)
+            for cluster_id in sorted({one.metadata.cluster_id for one in news.values() if one}):
+                self.identity.learn(cluster_id)
+            self._sort_out()
+
+    def _decode(self, member: rumor.Member) -> KnownAgent | None:
+        """Return a member as an agent; `None` if its metadata is invalid."""
+        try:
+            metadata = AgentMetadata.from_meta(member.meta)
+        except ProtocolError as error:
+            if self._invalid.get(member.name) != member.incarnation:
+                text = "ignoring member %(member)r: %(error)s"
+                log_event(WARNING, "member_ignored", text, member=member.name, error=str(error))
+            self._invalid[member.name] = member.incarnation
+            return None
+        return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)
+
+    def _sort_out(self) -> None:
+        """Update `servers` and `conflicting`, after the members or the cluster ID have changed."""
+        # Gossip gets only the part of the ID that a recovery keeps. So the old servers stay in the
+        # pool, and hear of the recovery.
+        if self.identity.id:
+            self._gossip.set_cluster_id(split_id(self.identity.id)[0])
+        living = [one for one in self.present.values() if one.server and one.alive]
+        # Until gossip notices that a server has failed, another agent may have taken over its
+        # address. If that agent forwards requests itself, they would go round in circles. So such
+        # addresses are left out.
+        forwarding = {
+            one.address: one.name
+            for one in self.present.values()
+            if one.alive and not one.metadata.agreed
+        }
+        self.servers = {
+            one.name: one.address
+            for one in living
+            if not self.is_foreign(one) and forwarding.get(one.address, one.name) == one.name
+        }
+        self.conflicting = tuple(one.name for one in living if self.is_foreign(one))
+        self.wake()
+
+
+def _is_present(agent: KnownAgent) -> bool:
+    return agent.server or agent.health is not MemberHealth.LEFT
+
+
+def _updated(
+    agents: Mapping[str, KnownAgent], news: Mapping[str, KnownAgent | None]
+) -> dict[str, KnownAgent]:
+    """Return a sorted copy with some agents replaced, added or, for `None`, removed."""
+    updated = dict(agents)
+    for name, agent in news.items():
+        if agent is None:
+            updated.pop(name, None)
+        else:
+            updated[name] = agent
+    has_new_names = any(agent and name not in agents for name, agent in news.items())
+    return dict(sorted(updated.items())) if has_new_names else updated

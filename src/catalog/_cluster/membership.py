@@ -1,0 +1,352 @@
+"""An agent's membership in its cluster: gossip, joining, the bootstrap of Raft, and leaving.
+
+It does not know what the servers replicate. Any class of `quorum` can use it:
+
+    async with open_membership(config, network, home, random=random, kind=OBJECT) as membership:
+        await membership.join()
+        async with membership.open_server(Counter()) as server:
+            await membership.follow(server)
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from logging import ERROR
+from random import Random
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+import trio
+from attrs import evolve, frozen
+
+import quorum
+import rumor
+from catalog._callers import WRITE, Caller, Need, needs
+from catalog._cluster.autopilot_task import Autopilot
+from catalog._cluster.bootstrap import BootstrapState
+from catalog._cluster.bootstrap_task import (
+    BootstrapTask,
+    announce_recovery,
+    call_founders,
+    follow_servers,
+    publish,
+    wait_removed,
+)
+from catalog._cluster.data_directory import DataDirectory
+from catalog._cluster.join import CallScreen, join_cluster, other_cluster
+from catalog._cluster.keyring import change_keys, load_keyring, need_for_keys
+from catalog._cluster.members import KnownAgents
+from catalog._cluster.metadata import REGISTRY, AgentMetadata
+from catalog._cluster.operator import Operator
+from catalog._cluster.remembered import RememberedMembers
+from catalog._cluster.status import AgentStatus
+from catalog._cluster.unique_name import UniqueName
+from catalog._config.agent import DEFAULT_CLUSTER, AgentConfig
+from catalog._config.autopilot import ActiveAutopilotConfig
+from catalog._log import log_event
+from catalog._members import KeyAction, KeysReport, Member, Role
+from catalog._port import offers
+from catalog._port.network import Network
+from catalog.errors import CatalogError, Unavailable
+from quorumkit._cluster_ids import split_id, succeeds
+from quorumkit._nursery import background_tasks
+from rumor.wire import RECORDS_BYTES_CEILING
+
+if TYPE_CHECKING:
+    from quorum.net import Link
+
+S = TypeVar("S")
+
+REMOVAL_SECONDS_MAX: Final = 5.0
+"""How long a server that leaves waits for the others to remove it from Raft."""
+
+_COMMANDS: Final[dict[type, tuple[str, ...]]] = {}
+"""The commands of each class. Finding them is slow, and simulations start many servers."""
+
+
+@frozen
+class FormedServer(Generic[S]):
+    """A server that takes part in Raft; opened by `Membership.open_server`."""
+
+    replica: quorum.Replica[S]
+    links: Link
+    autopilot: Autopilot
+
+
+class Membership:
+    """A member of the gossip pool of a data centre; opened by `open_membership`."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        gossip: rumor.Agent,
+        network: Network,
+        home: DataDirectory,
+        *,
+        remembered: RememberedMembers,
+        nursery: trio.Nursery,
+        random: Random,
+    ) -> None:
+        self.config, self.gossip, self.network = config, gossip, network
+        self.agents = KnownAgents(gossip, network.connections.identity)
+        self.status = AgentStatus(config, self.agents, home)
+        self.operator = Operator(config, self.agents, network.connections, self.status, random)
+        self.cataloged_agents: Callable[[str], Awaitable[Iterable[str]]] | None = None
+        """Takes a token, and returns the agents that the servers remember; see `change_keys`."""
+        self._home, self._remembered = home, remembered
+        self._nursery, self._random = nursery, random
+        self._calls = CallScreen(gossip, self.agents)
+
+    @property
+    def offered(self) -> tuple[object, ...]:
+        """The objects whose methods each agent must offer."""
+        return self, self.status, self.operator
+
+    async def join(self, discover: rumor.Discovery | None = None) -> None:
+        """Join the other agents, and keep `agents` up to date from now on.
+
+        Raises:
+            StartError: no address in `config.join` answers and the agent has never been a member,
+                or another agent has this name.
+
+        """
+        config, gossip, connections = self.config, self.gossip, self.network.connections
+        knew_others = bool(self._remembered.addresses)
+        was_member = knew_others or self._home.state.agreed or bool(self.agents.identity.id)
+        self._nursery.start_soon(self.agents.run)
+        self._nursery.start_soon(self._calls.run)
+        joined = await join_cluster(config, gossip, connections, discover, was_member=was_member)
+        self.agents.read()
+        # A sole founder must accept calls, because only a call from its former cluster keeps it
+        # from founding a second one.
+        if config.bootstrap_expect == 1:
+            self._calls.expects_call = lambda: self.network.expects_call
+        await self._nursery.start(self._remembered.run, gossip, self.agents)
+        unique_name = UniqueName(gossip, connections, self.status)
+        await unique_name.check()
+        self.agents.read()
+        self.agents.missed_others = (knew_others or not joined) and len(gossip.members) == 1
+        await publish(gossip, self.agents, self._home.state)
+        self._nursery.start_soon(self._keep_publishing)
+        self._nursery.start_soon(unique_name.run)
+
+    async def _keep_publishing(self) -> None:
+        while True:
+            published = self.agents.identity.id
+            await publish(self.gossip, self.agents, self._home.state)
+            while self.agents.identity.id == published:
+                await self.agents.wait_change()
+
+    @asynccontextmanager
+    async def open_server(
+        self,
+        state: S,
+        *,
+        waiting: Callable[[str], None] = lambda _reason: None,
+        settings: Callable[[quorum.Replica[S]], Awaitable[ActiveAutopilotConfig | None]]
+        | None = None,
+        **options: Any,
+    ) -> AsyncIterator[FormedServer[S]]:
+        """Bootstrap a cluster or be admitted to one, however long that takes; then run a replica.
+
+        Args:
+            state: a new replicated object.
+            waiting: is called with a description of what the server waits for.
+            settings: returns the autopilot's configuration, if the object has one.
+            options: further arguments of `quorum.lowlevel.open_replica`.
+
+        """
+        config, home, network, status = self.config, self._home, self.network, self.status
+        if type(state) not in _COMMANDS:
+            _COMMANDS[type(state)] = tuple(sorted(quorum.lowlevel.Replicated(state).command_names))
+        status.command_names = _COMMANDS[type(state)]
+
+        def wait(reason: str) -> None:
+            status.state = reason
+            waiting(reason)
+
+        async def active() -> ActiveAutopilotConfig:
+            found = None
+            # This server may have no state that it can use, or wait for that of the leader.
+            with suppress(CatalogError), trio.move_on_after(config.raft.election_timeout):
+                found = settings and await settings(replica)
+            return found or ActiveAutopilotConfig(config.autopilot)
+
+        await BootstrapTask(config, home, self.gossip, self.agents, network).run(wait)
+        links, random = network.open_links(), Random(self._random.getrandbits(64))
+        if self.agents.me.metadata.kind == REGISTRY and isinstance(links, quorum.lowlevel.TcpLinks):
+            links.certificate_expiry = None  # its agent watches the same files
+        options = {"config": config.raft, "random": random, **options}
+        async with (
+            quorum.lowlevel.open_replica(
+                config.name, state, storage=home.open_storage(), links=links, **options
+            ) as replica,
+            background_tasks() as nursery,
+        ):
+            autopilot = Autopilot(replica.server, self.agents, network.connections, status, active)
+            nursery.start_soon(autopilot.run)
+            status.state, self.operator.autopilot = replica.server, autopilot
+            try:
+                yield FormedServer(replica, links, autopilot)
+            finally:
+                self.operator.autopilot = None
+                if status.server is not None:
+                    status.state = "this server has stopped"
+
+    async def follow(self, formed: FormedServer[Any]) -> str:
+        """Publish a server's cluster ID, and pass the addresses from gossip to its Raft links.
+
+        Return only if a recovery has replaced the server's cluster, with a text that says so. The
+        server's data must not be used from then on.
+        """
+        identity, home, server = self.agents.identity, self._home, formed.replica.server
+        async with background_tasks() as nursery:
+            nursery.start_soon(follow_servers, self.agents, formed.links)
+            nursery.start_soon(call_founders, self.gossip, self.agents, home, server)
+            if not (home.state.cluster_id and server.statistics().cluster_id):
+                # The cluster ID is final only once the first entry is committed.
+                await server.wait_applied(1)
+            ours = server.statistics().cluster_id
+            if not succeeds(identity.id, ours):
+                # The log decides, because it may have been restored from a backup.
+                identity.replace(ours)
+            if ours != home.state.cluster_id:
+                await home.remember(cluster_id=ours)
+                await publish(self.gossip, self.agents, home.state)
+            if split_id(ours)[1]:
+                nursery.start_soon(announce_recovery, self.agents, self.network.connections)
+            while identity.id == ours:
+                await self.agents.wait_change()
+        text = (
+            f"{server.id} has the data of the cluster with ID {ours}, which was recovered as "
+            f"{identity.id}: stop it, and start it with an empty data_dir"
+        )
+        log_event(ERROR, "cluster_recovered", "%(reason)s", reason=text)
+        self.status.state, self.operator.autopilot = text, None
+        return text
+
+    async def leave(self, *, voter: bool) -> None:
+        """Tell the others that this agent is gone; a `voter` stays until they have removed it."""
+        await self.gossip.leave()
+        if voter:
+            with trio.move_on_after(REMOVAL_SECONDS_MAX):
+                await wait_removed(self.config.name, self.agents, self.network.connections)
+
+    @offers.offered(any_datacenter=True)
+    @needs()
+    async def members(self, _caller: Caller) -> tuple[Member, ...]:
+        """List the members of the gossip pool, sorted by name."""
+        return tuple(known.to_member() for known in self.agents.known.values())
+
+    @offers.offered()
+    @needs(Need("agent", WRITE))
+    async def join_gossip(self, _caller: Caller, addresses: tuple[str, ...]) -> int:
+        """Join the agents at these addresses; return the number of those that answered."""
+        try:
+            return await self.gossip.join(addresses)
+        except rumor.JoinFailed as error:
+            text = await other_cluster(self.config, self.network.connections, addresses)
+            raise Unavailable(text or str(error)) from error
+
+    @offers.offered()
+    @needs(Need("operator", WRITE))
+    async def force_leave(self, _caller: Caller, name: str) -> None:
+        """Declare that a failed member has left; raise `ValueError` if it is alive or unknown.
+
+        The leader then deregisters its node, and removes it from the voters if it was a server.
+        """
+        try:
+            await self.gossip.dismiss(name)
+        except rumor.NotFailed as error:
+            if name in self.gossip.members:
+                raise
+            raise rumor.NotFailed(
+                f"{error}. Gossip forgets failed members, also in a restart: if this one is still "
+                f"a voter, use `catalog operator remove {name}`"
+            ) from None
+        except rumor.AgentClosed as error:
+            raise Unavailable(str(error)) from error
+
+    @offers.offered(any_datacenter=True)
+    @needs(need_for_keys)
+    async def change_keys(
+        self,
+        caller: Caller,
+        action: KeyAction = KeyAction.LIST,
+        key: bytes = b"",
+        *,
+        force: bool = False,
+    ) -> KeysReport:
+        """Change the gossip keys of all agents of the data centre, and report who has which.
+
+        `key` has 32, 24 or 16 random bytes. With `force`, the keys change although that locks out
+        nodes that gossip does not reach now. `Unavailable` names agents that missed the change.
+        """
+        expected = self.cataloged_agents and partial(self.cataloged_agents, caller.token)
+        return await change_keys(
+            self.gossip, self.config, action, key, force=force, expected=expected
+        )
+
+
+@asynccontextmanager
+async def open_membership(
+    config: AgentConfig,
+    network: Network,
+    home: DataDirectory,
+    *,
+    random: Random,
+    kind: str = REGISTRY,
+) -> AsyncIterator[Membership]:
+    """Run an agent's gossip until the block ends; it knows no others before `Membership.join`.
+
+    Args:
+        config: its settings.
+        network: its transports.
+        home: its disk.
+        random: the source of all random decisions.
+        kind: what its servers replicate.
+
+    Raises:
+        StartError: gossip cannot run with these settings.
+        AgentFailed: an agent that started earlier has the same name; the block was cancelled.
+
+    """
+    remembered, identity = RememberedMembers(config), network.connections.identity
+    identity.learn(home.state.cluster_id)
+    identity.learn(remembered.cluster_id)
+    cluster_id = home.state.cluster_id or identity.id
+    metadata = evolve(_metadata(config, home.state, kind), cluster_id=cluster_id)
+    async with (
+        network.open_gossip(
+            config.name,
+            meta=metadata.to_meta(),
+            config=evolve(config.gossip, records_bytes_max=RECORDS_BYTES_CEILING),
+            cluster=config.pool,
+            cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
+            keyring=load_keyring(config),
+            random=Random(random.getrandbits(64)),
+        ) as gossip,
+        background_tasks() as nursery,
+    ):
+        yield Membership(
+            config, gossip, network, home, remembered=remembered, nursery=nursery, random=random
+        )
+
+
+def _metadata(config: AgentConfig, state: BootstrapState, kind: str) -> AgentMetadata:
+    """Return the metadata that an agent publishes by gossip."""
+    if not config.server:
+        return AgentMetadata(Role.CLIENT, config.datacenter, config.meta, node_id=config.node_id)
+    return AgentMetadata(
+        Role.SERVER,
+        config.datacenter,
+        config.meta,
+        expect=config.bootstrap_expect,
+        digest=state.digest,
+        agreed=state.agreed,
+        wan=config.advertise_wan or "",
+        node_id=config.node_id,
+        kind=kind,
+        access_control=config.acl.enabled,
+    )

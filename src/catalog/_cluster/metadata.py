@@ -1,0 +1,149 @@
+"""The metadata that agents send by gossip.
+
+It is a small map of texts for each member: its role, its data centre, its cluster ID, the user's
+own metadata, and for servers the data that `catalog._cluster.bootstrap` needs. The address is that
+of gossip, because an agent has one port for all protocols. The name of a member is also that of its
+node and of its Raft server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, Self
+
+from attrs import field, frozen
+
+import rumor
+from catalog._members import Member, MemberHealth, Role
+from catalog.errors import ProtocolError
+from quorumkit._addresses import Address, format_address
+
+REGISTRY: Final = "registry"
+OBJECT: Final = "object"
+"""The kinds of servers: those of `open_catalog`, and those of `open_replica`. They never mix."""
+
+USER_PREFIX = "+"
+"""The prefix of the keys of the user's metadata, which distinguishes them from the others."""
+
+MEMBER_HEALTH = {
+    rumor.Health.ALIVE: MemberHealth.ALIVE,
+    rumor.Health.SUSPECT: MemberHealth.SUSPECT,
+    rumor.Health.DEAD: MemberHealth.FAILED,
+    rumor.Health.LEFT: MemberHealth.LEFT,
+}
+
+
+@frozen
+class AgentMetadata:
+    """The metadata of an agent."""
+
+    role: Role
+    datacenter: str
+    meta: Mapping[str, str] = field(factory=dict, hash=False)
+    expect: int = 0
+    """The server's setting `bootstrap_expect`."""
+    cluster_id: str = ""
+    """Raft's ID of the agent's cluster; empty if unknown.
+
+    A server publishes the ID of its own data.
+    """
+    digest: str = ""
+    """The set of initial voters that the server proposes or has locked; empty: there is none."""
+    agreed: bool = False
+    """True if the server takes part in Raft."""
+    wan: str = ""
+    """`host:port` at which servers of other data centres reach this one; empty if they cannot."""
+    node_id: str = ""
+    """The UUID of its node."""
+    kind: str = REGISTRY
+    """The kind of the server: `REGISTRY` or `OBJECT`."""
+    access_control: bool = False
+    """True if the server checks tokens."""
+
+    def to_meta(self) -> dict[str, str]:
+        """Return the map that gossip sends."""
+        ours = {"role": self.role.value, "dc": self.datacenter}
+        ours |= {"id": self.node_id} if self.node_id else {}
+        ours |= {"raft": self.cluster_id} if self.cluster_id else {}
+        if self.role is Role.SERVER:
+            ours |= {"expect": str(self.expect), "vote": self.digest}
+            ours |= {"agreed": "1"} if self.agreed else {}
+            ours |= {"wan": self.wan} if self.wan else {}
+            ours |= {"kind": self.kind}
+            ours |= {"acl": "1"} if self.access_control else {}
+        return ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
+
+    @classmethod
+    def from_meta(cls, meta: Mapping[str, str]) -> Self:
+        """Return the metadata in a map from gossip.
+
+        Raises:
+            ProtocolError: the member is not a catalog agent.
+
+        """
+        try:
+            return cls(
+                role=Role(meta["role"]),
+                datacenter=meta["dc"],
+                meta={
+                    key.removeprefix(USER_PREFIX): text
+                    for key, text in meta.items()
+                    if key.startswith(USER_PREFIX)
+                },
+                expect=int(meta.get("expect", "0")),
+                cluster_id=meta.get("raft", ""),
+                digest=meta.get("vote", ""),
+                agreed=meta.get("agreed") == "1",
+                wan=meta.get("wan", ""),
+                node_id=meta.get("id", ""),
+                kind=meta.get("kind", REGISTRY),
+                access_control=meta.get("acl") == "1",
+            )
+        except (KeyError, ValueError) as error:
+            raise ProtocolError(
+                f"its metadata is not from a catalog agent: {error!r:.200}"
+            ) from error
+
+
+def describe_kinds(name: str, kind: str, other: str, other_kind: str) -> str:
+    """Say why two servers of different kinds cannot be in one cluster."""
+    return (
+        f"{name} replicates the kind {kind!r}, and {other} the kind {other_kind!r}: start all "
+        f"servers with the same class, or give their clusters different names"
+    )
+
+
+def describe_unprotected(name: str, other: str) -> str:
+    """Say why the server `name`, which has no access control, may not join `other`."""
+    return (
+        f"{name} has no access control, unlike {other}, so it would answer everybody: start it "
+        f"with the same `acl` settings"
+    )
+
+
+@frozen
+class KnownAgent:
+    """A member of the gossip pool, with its health and its metadata."""
+
+    name: str
+    address: Address
+    health: MemberHealth
+    metadata: AgentMetadata
+
+    @property
+    def alive(self) -> bool:
+        """True if requests may be sent to the agent; a suspect may be alive."""
+        return self.health.alive
+
+    @property
+    def server(self) -> bool:
+        """True for servers."""
+        return self.metadata.role is Role.SERVER
+
+    def to_member(self) -> Member:
+        """Return it as a result for users."""
+        data = self.metadata
+        where = format_address(self.address)
+        return Member(
+            self.name, where, data.role, data.datacenter, self.health, data.meta, data.node_id
+        )

@@ -1,0 +1,226 @@
+"""The calls about the servers: the Raft configuration, the leadership, and the autopilot.
+
+Every agent offers them. One that cannot answer asks the servers in turn with `forward=False`, so
+that each answers itself or raises `NoLeader`, until it has found the leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from random import Random
+from typing import Any, Final, TypeVar
+
+import trio
+
+import quorum
+from catalog._callers import READ, UNRESTRICTED, WRITE, Caller, Need, needs
+from catalog._cluster.autopilot_task import Autopilot
+from catalog._cluster.leader_task import check_leader
+from catalog._cluster.members import KnownAgents
+from catalog._cluster.metadata import describe_kinds, describe_unprotected
+from catalog._cluster.reports import HealthReport, PeersReport
+from catalog._cluster.status import AgentStatus
+from catalog._config.agent import AgentConfig
+from catalog._config.autopilot import ActiveAutopilotConfig
+from catalog._port.connections import Connections
+from catalog._port.offers import call_of, offered
+from catalog.errors import Indeterminate, NoLeader, NoServers, ServersNeeded, Unavailable
+from quorumkit._addresses import Address
+from quorumkit._backoff import pauses
+from quorumkit._errors import reason_of
+
+T = TypeVar("T")
+
+PAUSE_SECONDS: Final = (0.02, 0.25)
+"""The first and the longest pause before all servers are asked again."""
+NO_SERVER: Final = "no server is known: check that this agent has joined its cluster"
+
+
+class Operator:
+    """Answers operators, at any agent. The calls raise `NoLeader` if they need one in vain."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        agents: KnownAgents,
+        connections: Connections,
+        status: AgentStatus,
+        random: Random,
+    ) -> None:
+        self.autopilot: Autopilot | None = None
+        """That of this agent's server, while it runs."""
+        self._config, self._agents, self._connections = config, agents, connections
+        self._status, self._random = status, random
+        self._answered: Address | None = None
+        """The server that answered last, which is asked first."""
+
+    @offered(to_anyone=True, any_datacenter=True)
+    async def peers(
+        self, caller: Caller, *, stale: bool = False, forward: bool = True
+    ) -> PeersReport:
+        """Return the Raft configuration; with `stale` that of any server, also without a leader."""
+
+        async def here(autopilot: Autopilot, server: quorum.Server) -> PeersReport:
+            if not stale:
+                await self._confirm(server)
+            return autopilot.peers()
+
+        return await self._run(caller, Operator.peers, here, forward=forward, stale=stale)
+
+    @offered(any_datacenter=True)
+    @needs(Need("operator", READ))
+    async def health(
+        self, caller: Caller, *, stale: bool = False, forward: bool = True
+    ) -> HealthReport:
+        """Return the health of all servers, as the leader sees it, or with `stale` any server."""
+
+        async def here(autopilot: Autopilot, server: quorum.Server) -> HealthReport:
+            if not stale:
+                check_leader(server)
+            return await autopilot.health()
+
+        return await self._run(caller, Operator.health, here, forward=forward, stale=stale)
+
+    @offered(any_datacenter=True)
+    @needs(Need("operator", READ))
+    async def autopilot_config(
+        self, caller: Caller, *, forward: bool = True
+    ) -> ActiveAutopilotConfig:
+        """Return the configuration that the leader applies; `Settings.set_autopilot` changes it."""
+
+        async def here(autopilot: Autopilot, server: quorum.Server) -> ActiveAutopilotConfig:
+            check_leader(server)
+            await self._confirm(server)
+            return await autopilot.active()
+
+        return await self._run(caller, Operator.autopilot_config, here, forward=forward)
+
+    @offered(any_datacenter=True, repeatable=False)
+    @needs(Need("operator", WRITE))
+    async def remove_peer(self, caller: Caller, name: str, *, forward: bool = True) -> int:
+        """Remove a server from the Raft configuration; return the new configuration's index.
+
+        Stop the server first: one that still runs is admitted again.
+        """
+
+        async def here(autopilot: Autopilot, _server: quorum.Server) -> int:
+            return await autopilot.remove(name)
+
+        return await self._run(caller, Operator.remove_peer, here, forward=forward, name=name)
+
+    @offered(any_datacenter=True, repeatable=False)
+    @needs(Need("operator", WRITE))
+    async def transfer_leadership(
+        self, caller: Caller, to: str | None = None, *, forward: bool = True
+    ) -> str:
+        """Make a voter the leader, by default the one with the longest log; return its name."""
+
+        async def here(autopilot: Autopilot, _server: quorum.Server) -> str:
+            return await autopilot.transfer(to)
+
+        return await self._run(caller, Operator.transfer_leadership, here, forward=forward, to=to)
+
+    @offered(to_anyone=True, servers_only=True)
+    async def admit(
+        self,
+        caller: Caller,
+        name: str,
+        kind: str,
+        checks_tokens: bool,  # noqa: FBT001 - only `BootstrapTask` calls this
+        *,
+        forward: bool = True,
+    ) -> None:
+        """Raise `ValueError` unless a server with an empty log may take part in Raft."""
+
+        async def here(_autopilot: Autopilot, server: quorum.Server) -> None:
+            check_leader(server)
+            await self._confirm(server)
+            ours = self._agents.me.metadata
+            if kind != ours.kind:
+                raise ValueError(describe_kinds(name, kind, server.id, ours.kind))
+            if ours.access_control and not checks_tokens:
+                raise ValueError(describe_unprotected(name, server.id))
+
+        arguments = {"name": name, "kind": kind, "checks_tokens": checks_tokens}
+        await self._run(caller, Operator.admit, here, forward=forward, **arguments)
+
+    async def wait_leader(self) -> str:
+        """Wait until a leader answers, however long that takes, and return its name."""
+        while True:
+            with suppress(Unavailable):
+                for peer in (await self.peers(UNRESTRICTED)).peers:
+                    if peer.leader:
+                        return peer.name
+            await trio.sleep(PAUSE_SECONDS[0])
+
+    async def _run(
+        self,
+        caller: Caller,
+        method: Callable[..., Awaitable[T]],
+        here: Callable[[Autopilot, quorum.Server], Awaitable[T]],
+        *,
+        forward: bool,
+        **arguments: Any,
+    ) -> T:
+        """Return the answer of the first server that has one; `here` is that of our own."""
+        if self._config.serverless:
+            raise ServersNeeded("this request concerns the servers, and this agent is serverless")
+        call = call_of(method, (), {**arguments, "forward": False}, caller.token)
+
+        async def attempt(address: Address) -> T:
+            if address != self._agents.me.address:
+                answer: T = await self._connections.send(address, call)
+                return answer
+            autopilot, server = self.autopilot, self._status.server
+            if autopilot is None or server is None:
+                raise NoLeader(self._status.activity())
+            try:
+                return await here(autopilot, server)
+            except (
+                quorum.errors.NotLeader,
+                quorum.errors.Superseded,
+                quorum.Stopped,
+                trio.TooSlowError,
+            ):
+                raise NoLeader(autopilot.outage()) from None
+            except quorum.errors.StateDiffers as error:
+                raise NoLeader(str(error)) from error
+
+        if not forward:
+            return await attempt(self._agents.me.address)
+        return await self._ask_in_turn(attempt, repeatable=call.offer.repeatable)
+
+    async def _ask_in_turn(
+        self, attempt: Callable[[Address], Awaitable[T]], *, repeatable: bool
+    ) -> T:
+        """Try each server, again and again until the time for an election is over."""
+        deadline = trio.current_time() + self._config.hold
+        waits = pauses(*PAUSE_SECONDS, self._random)
+        while True:
+            error: Unavailable = NoServers(NO_SERVER)
+            for address in sorted(self._candidates(), key=lambda one: one != self._answered):
+                try:
+                    answer = await attempt(address)
+                except (NoLeader, NoServers, Indeterminate) as failure:
+                    if isinstance(failure, Indeterminate) and not repeatable:
+                        raise
+                    if not isinstance(error, NoLeader):  # a server that was reached knows more
+                        kind = NoLeader if isinstance(failure, NoLeader) else NoServers
+                        error = kind(reason_of(failure))
+                else:
+                    self._answered = address
+                    return answer
+            if trio.current_time() >= deadline:
+                raise error
+            await trio.sleep(next(waits))
+
+    async def _confirm(self, server: quorum.Server) -> None:
+        with trio.fail_after(self._config.hold):
+            await server.read_barrier()
+
+    def _candidates(self) -> list[Address]:
+        """Return the servers that take part in Raft, or else one that can say why none does."""
+        agents = self._agents
+        running = [agents.me.address] * (self.autopilot is not None) + agents.bootstrapped
+        return running or [*([agents.me.address] if agents.me.server else agents.servers.values())]

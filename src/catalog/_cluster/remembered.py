@@ -1,0 +1,93 @@
+"""The cluster and the members that an agent remembers on its disk.
+
+The members are needed after a restart, if no seed answers. Each call names the member and the
+cluster ID. So if another agent has taken over the address meanwhile, it ignores the call.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import trio
+from attrs import frozen
+
+import rumor
+from catalog._cluster.members import KnownAgents
+from catalog._config.addresses import parse_address
+from catalog._config.agent import AgentConfig
+from catalog._config.saved_files import SavedFile
+from catalog._members import MemberHealth
+from catalog.errors import StartError
+from quorumkit._addresses import format_address
+
+FILE: Final = "members.json"
+MEMBERS_MAX: Final = 32
+"""The members that are remembered. One that answers is enough, and it knows all others."""
+REJOIN_SECONDS: Final = 2.0
+"""The pause between two attempts to reach them, and the time that a start waits for the first."""
+
+
+@frozen
+class Saved:
+    """The content of the file."""
+
+    pool: str
+    """The name of the gossip pool."""
+    addresses: dict[str, str]
+    """`host:port` by the name of the member."""
+    cluster_id: str = ""
+
+
+class RememberedMembers:
+    """Some other members of this agent's pool; none if it has no data directory."""
+
+    def __init__(self, config: AgentConfig) -> None:
+        self._config = config
+        self._file = SavedFile(config.data_dir, FILE, Saved, "delete it")
+        self.addresses: dict[str, rumor.Address] = {}
+        self.cluster_id = ""
+        # An unreadable file is only a lost cache, so start without it.
+        with suppress(StartError, ValueError):
+            if (saved := self._file.load()) is not None and saved.pool == config.pool:
+                self.addresses = {name: parse_address(one) for name, one in saved.addresses.items()}
+                self.cluster_id = saved.cluster_id
+
+    async def run(
+        self,
+        gossip: rumor.Agent,
+        agents: KnownAgents,
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Call the remembered members while alone; then keep the file current until cancelled."""
+        await self._rejoin(gossip)
+        task_status.started()
+        while self.addresses and len(gossip.members) == 1:
+            await trio.sleep(REJOIN_SECONDS)
+            await self._rejoin(gossip)
+        while self._file.directory is not None:
+            agents.read()
+            current = self._choose(agents), agents.identity.id
+            if current == (self.addresses, self.cluster_id):
+                await agents.wait_change()
+                continue
+            self.addresses, self.cluster_id = current
+            addresses = {name: format_address(one) for name, one in self.addresses.items()}
+            await self._file.try_to_save(Saved(self._config.pool, addresses, self.cluster_id))
+
+    async def _rejoin(self, gossip: rumor.Agent) -> None:
+        if self.addresses and len(gossip.members) == 1:
+            with trio.move_on_after(REJOIN_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
+                await gossip.rejoin(self.addresses)
+
+    def _choose(self, agents: KnownAgents) -> dict[str, rumor.Address]:
+        """Prefer servers, living members, and those chosen before, so that writes are rare."""
+        others = [
+            one
+            for one in agents.present.values()
+            if one.name != self._config.name and one.health is not MemberHealth.LEFT
+        ]
+        others.sort(key=lambda one: (not one.server, not one.alive, one.name not in self.addresses))
+        return {one.name: one.address for one in islice(others, MEMBERS_MAX)}

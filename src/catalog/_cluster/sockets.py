@@ -1,0 +1,177 @@
+"""The network of an agent on this machine: one port for gossip, Raft and requests."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, Final
+
+import trio
+from attrs import define
+
+import quorum
+import quorum.net
+import rumor.wire
+from catalog._cluster.bootstrap_task import CALL_SECONDS
+from catalog._cluster.wan_names import certified, wan_name
+from catalog._config.addresses import parse_address
+from catalog._config.agent import AgentConfig
+from catalog._config.tls import AGENT_ROLES, AnyTrust, SecretTrust, Trust, role_name, server_role
+from catalog._port.connections import Connections
+from catalog._port.handshake import MAGIC, Handshake, Hello
+from catalog._port.listener import SharedListener, open_listener
+from catalog._port.offers import Offers
+from catalog._port.serving import Answer, Serving
+from catalog.errors import ProtocolError, StartError
+from quorumkit._addresses import WILDCARDS, Address
+from quorumkit._nursery import background_tasks
+
+RAFT_CALL_FACTOR: Final = 4
+"""A sole founder waits this many times as long for a gossip call, while a Raft server is connecting
+to its port.
+
+That server may belong to the founder's former cluster. If so, it soon notices that Raft does not
+answer, and calls by gossip (`call_founders`).
+"""
+
+
+@define(eq=False, kw_only=True)
+class SocketNetwork:
+    """One port for all protocols, TCP and UDP; see `catalog._port.network`."""
+
+    listener: SharedListener
+    address: Address
+    """The address at which others reach this agent."""
+    connections: Connections
+    serving: Serving
+    config: AgentConfig
+    trust: AnyTrust | None
+    gossip: rumor.Agent | None = None
+    _gossip_began: float = 0.0
+
+    @property
+    def expects_call(self) -> bool:
+        """See `Network.expects_call`. The calls are those of `call_founders`."""
+        config = self.config
+        if config.data_dir is None or not parse_address(config.bind)[1]:
+            # It has no disk to lose, or its port is random, so no server could call it.
+            return False
+        seconds = 2 * (config.raft.election_timeout + CALL_SECONDS)
+        if quorum.net.MAGIC in self.listener.held:
+            seconds *= RAFT_CALL_FACTOR
+        return trio.current_time() < self._gossip_began + seconds
+
+    @asynccontextmanager
+    async def open_gossip(self, name: str, **settings: Any) -> AsyncIterator[rumor.Agent]:
+        """See `Network.open_gossip`."""
+        self._gossip_began = trio.current_time()
+        try:
+            async with rumor.open_agent(
+                name,
+                bind=self.listener.address,
+                advertise=self.address,
+                listener=self.listener.protocol(rumor.wire.MAGIC),
+                **settings,
+            ) as self.gossip:
+                yield self.gossip
+        except (rumor.ConfigError, rumor.MetaTooLarge) as error:
+            raise StartError(str(error)) from error
+
+    def names_at(self, address: Address) -> list[str]:
+        """Return the names of the members that gossip knows at an address."""
+        members = {} if self.gossip is None else self.gossip.members
+        return [name for name, member in members.items() if member.address == address]
+
+    def open_links(self) -> quorum.lowlevel.TcpLinks:
+        """See `Network.open_links`."""
+        from catalog._cluster.raft_tls import ServersOnly  # noqa: PLC0415 - only servers load Raft
+
+        config, trust, listener = self.config, self.trust, self.listener.protocol(quorum.net.MAGIC)
+        listener.ready.set()
+        tls = None
+        if isinstance(trust, Trust):
+            clients = tuple(role_name(one, config.datacenter) for one in ("user", *AGENT_ROLES))
+            role = server_role(config.datacenter)
+            tls = ServersOnly(trust.cert, trust.key, trust.ca, clients, role=role)
+        # Gossip has ruled out an existing cluster before these links are opened.
+        links = quorum.lowlevel.TcpLinks(
+            config.name,
+            config.cluster,
+            listener=listener,
+            config=config.raft,
+            tls=tls,
+            secret=trust.secret if isinstance(trust, SecretTrust) else None,
+            bootstrap_wait=0,
+        )
+        # Accept Raft connections only once the cluster ID is known. A founder learns that ID by
+        # gossip, or from its own log.
+        identity = self.connections.identity
+        links.accepts_cluster = lambda theirs: bool(identity.id) and identity.accepts(theirs)
+        return links
+
+    async def serve(self, answer: Answer, offers: Offers) -> None:
+        """See `Network.serve`."""
+        serve = partial(self.serving.serve, answer, offers)
+        await trio.serve_listeners(serve, [self.listener.protocol(MAGIC)])
+
+
+@asynccontextmanager
+async def open_network(
+    config: AgentConfig, trust: AnyTrust | None, wan: str | None = None
+) -> AsyncIterator[SocketNetwork]:
+    """Open the port for this data centre and for users, or the one at `wan` for other servers."""
+    if config.server:  # importing blocks, so do it before gossip starts
+        _ = quorum.lowlevel.open_replica, quorum.lowlevel.JournalStorage
+    name = wan_name(config.name, config.datacenter) if wan else config.name
+    cluster = config.pool_wan if wan else config.cluster
+    raft = () if wan else (quorum.net.MAGIC,)
+    # Clients of `quorum.connect` begin with other bytes, but go to Raft's listener too.
+    aliases = {(quorum.net.PREFIX + magic)[: len(magic)]: magic for magic in raft}
+    bind = parse_address(wan or config.bind)
+
+    def lan_claims(_address: Address, hello: Hello) -> Sequence[str]:
+        """Return the names that a called agent's certificate must have.
+
+        An agent calls only servers, and another agent that uses the same name (`UniqueName`).
+        """
+        return config.certificate_names if hello.name == name else (server_role(config.datacenter),)
+
+    def wan_claims(address: Address, hello: Hello) -> Sequence[str]:
+        """Between data centres both ends prove their names, and that they are servers."""
+        expected = network.names_at(address)
+        if hello.name not in expected:
+            raise ProtocolError(f"{hello.name[:130]!r} is there, not {' or '.join(expected)}")
+        return certified(hello.name)
+
+    handshake = Handshake(
+        cluster,
+        name,
+        config.datacenter,
+        trust,
+        claims_of_called=wan_claims if wan else lan_claims,
+        claims_of_caller=(lambda hello: certified(hello.name)) if wan else None,
+    )
+    async with (
+        open_listener(
+            bind, (MAGIC, rumor.wire.MAGIC, *raft), later=raft, aliases=aliases
+        ) as listener,
+        background_tasks() as nursery,
+    ):
+        nursery.start_soon(listener.run)
+        source = listener.address[0] if wan and listener.address[0] not in WILDCARDS else None
+        network = SocketNetwork(
+            listener=listener,
+            address=_advertised(listener, config.advertise_wan if wan else config.advertise),
+            connections=Connections(nursery, handshake, source=source),
+            serving=Serving(handshake, config.connections_per_host_max),
+            config=config,
+            trust=trust,
+        )
+        yield network
+
+
+def _advertised(listener: SharedListener, address: str | None) -> Address:
+    """Return the address for others; port 0 stands for the one at which the agent listens."""
+    host, port = listener.address if address is None else parse_address(address)
+    return host, port or listener.address[1]

@@ -1,0 +1,155 @@
+"""An agent's own status, for operators, for probes, and for the other agents."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from importlib.metadata import PackageNotFoundError, version
+from uuid import uuid4
+
+import trio
+from attrs import Factory, define, evolve
+
+import quorum
+from catalog._callers import READ, Caller, Need, needs
+from catalog._cluster.data_directory import DataDirectory
+from catalog._cluster.members import KnownAgents
+from catalog._config.agent import AgentConfig
+from catalog._members import AgentDetails, AgentInfo, Role
+from catalog._port.offers import offered
+from quorumkit._addresses import format_address
+
+
+@define(eq=False)
+class AgentStatus:
+    """The state of one agent, and of its Raft server."""
+
+    _config: AgentConfig
+    _agents: KnownAgents
+    _home: DataDirectory
+    state: quorum.Server | str = "the servers have not found each other yet"
+    """The Raft server while it runs, or else the reason why it does not."""
+    command_names: tuple[str, ...] = ()
+    """The commands of the class that the server replicates."""
+    count_services: Callable[[], int] = int
+    instance: str = Factory(lambda: uuid4().hex)
+    """See `AgentInfo.instance`."""
+    lacking: dict[str, str] = Factory(dict)
+    """By name, the servers that the autopilot here does not admit, each with the reason."""
+    last_exclusion: str = ""
+    """The leader's last answer to the question why it does not admit this server."""
+    _started: float = Factory(trio.current_time)
+
+    @property
+    def server(self) -> quorum.Server | None:
+        """The Raft server, while it runs."""
+        return None if isinstance(self.state, str) else self.state
+
+    @property
+    def uptime(self) -> float:
+        """Seconds since this agent started."""
+        return trio.current_time() - self._started
+
+    @property
+    def exclusion(self) -> str:
+        """The reason why the leader does not admit this server; empty if there is none."""
+        return "" if self.server is None or self.server.leader else self.last_exclusion
+
+    def activity(self) -> str:
+        """Return "running", or what the agent waits for."""
+        if self._config.server:
+            return self.state if isinstance(self.state, str) else self.exclusion or "running"
+        is_served = self._config.serverless or self._agents.servers
+        return "running" if is_served else "no server is known"
+
+    def why_not_ready(self) -> str:
+        """See `ready`."""
+        if (activity := self.activity()) != "running":
+            return activity
+        if self.server is None:
+            return ""
+        from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
+
+        return health.check(self.server.statistics()).why
+
+    def describe(self) -> AgentInfo:
+        """See `info`."""
+        config, known, server = self._config, self._agents.known, self.server
+        info = AgentInfo(
+            name=config.name,
+            agent=Role.SERVER if config.server else Role.CLIENT,
+            address=format_address(self._agents.me.address),
+            datacenter=config.datacenter,
+            cluster=config.cluster,
+            version=_version(),
+            epoch=self._home.state.cluster_id or self._agents.identity.id or None,
+            members=sum(one.alive for one in known.values()),
+            state=self.activity(),
+            instance=self.instance,
+            uptime=self.uptime,
+            needs_token=config.acl.denies,
+            services=self.count_services(),
+        )
+        if server is None:
+            return info
+        statistics = server.statistics()
+        return evolve(
+            info,
+            epoch=statistics.cluster_id,
+            role=statistics.role.value,
+            term=statistics.term,
+            leader=statistics.leader,
+            commit_index=statistics.commit,
+            applied_index=server.applied_index,
+            last_index=statistics.last_index,
+            snapshot_index=statistics.snapshot_index,
+            peers={
+                name: format_address(known[name].address) if name in known else ""
+                for name in statistics.members.everyone
+            },
+        )
+
+    @offered(to_anyone=True, any_datacenter=True)
+    async def info(self, _caller: Caller) -> AgentInfo:
+        """Return a summary of the agent."""
+        return self.describe()
+
+    @offered(to_anyone=True)
+    async def ready(self, _caller: Caller, name: str = "") -> str:
+        """Return the reason why the agent is not ready; empty if it is.
+
+        For a server this is the judgement of `quorum.health`. Another agent is ready once it knows
+        a server. `name` is the agent that is meant, because another may have its address by now.
+        """
+        own = self._config.name
+        return self.why_not_ready() if name in ("", own) else f"{own} has its address now"
+
+    @offered()
+    @needs(Need("agent", READ))
+    async def inspect(self, _caller: Caller) -> AgentDetails:
+        """Describe the agent. Interfaces also call this to check the permission for its log."""
+        return AgentDetails(self.describe(), self._agents.me.to_member())
+
+    @offered(any_datacenter=True)
+    @needs(Need("operator", READ))
+    async def inspect_cluster(self, _caller: Caller) -> AgentInfo:
+        """Like `info`, but it needs the permission of an operator, which interfaces check so."""
+        return self.describe()
+
+    @offered(to_anyone=True, servers_only=True)
+    async def commands(self, _caller: Caller) -> tuple[str, ...]:
+        """Tell the autopilot the commands of the class that this server replicates."""
+        return self.command_names
+
+    @offered(to_anyone=True, servers_only=True)
+    async def why_excluded(self, _caller: Caller, name: str) -> str:
+        """Return why this server, if it leads, does not admit another one; or else ""."""
+        return self.lacking.get(name, "") if self.server and self.server.is_leader else ""
+
+
+@cache  # it reads files, and clients ask regularly
+def _version() -> str:
+    try:
+        return version("quorumkit")
+    except PackageNotFoundError:
+        return "unknown"

@@ -1,0 +1,66 @@
+"""Detects two agents with the same node name, and stops the one that started later.
+
+The two would remove each other's services from the catalog. This happens when a machine is copied
+together with its configuration. Gossip reports when one name is used at two addresses. That alone
+proves no conflict: after a restart with a new address, other members still know the old one. So
+this agent asks whether an agent with its name really runs at the other address.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+from attrs import frozen
+
+import rumor
+from catalog._cluster.status import AgentStatus
+from catalog._port.connections import Connections
+from catalog.errors import AgentFailed, CatalogError, StartError
+from quorumkit._addresses import Address, format_address
+from quorumkit._cluster_ids import succeeds
+
+ANSWER_SECONDS: Final = 3.0
+"""The timeout for the other agent's answer."""
+
+
+@frozen
+class UniqueName:
+    """Checks that no older agent has this agent's name."""
+
+    gossip: rumor.Agent
+    connections: Connections
+    status: AgentStatus
+
+    async def check(self) -> None:
+        """Raise `StartError` if an agent that started earlier has the same name."""
+        name = self.gossip.name
+        rival = self.gossip.conflicts.get(name)
+        if rival is not None and await self._is_older(rival):
+            raise StartError(
+                f"an agent named {name!r} already runs at {format_address(rival)}; this one ends: "
+                f"give it another name, or stop that one"
+            )
+
+    async def run(self) -> None:
+        """Check again whenever gossip reports a conflict; raise `AgentFailed` if this one loses."""
+        async with self.gossip.subscribe(records=False) as events:
+            async for event in events:
+                if isinstance(event, rumor.Conflicted) and event.member.name == self.gossip.name:
+                    try:
+                        await self.check()
+                    except StartError as error:
+                        raise AgentFailed(str(error)) from error
+
+    async def _is_older(self, address: Address) -> bool:
+        """Return true if an agent with our name runs at this address, and started before us."""
+        try:
+            with trio.fail_after(ANSWER_SECONDS):
+                info = await self.connections.call(address, AgentStatus.info)
+        except (CatalogError, trio.TooSlowError):
+            return False  # it is gone, or the address belongs to another cluster now
+        if info.name != self.gossip.name or info.instance == self.status.instance:
+            return False
+        if info.epoch and succeeds(self.connections.identity.id, info.epoch):
+            return False  # it is a server from before a recovery
+        return (info.uptime, info.instance) > (self.status.uptime, self.status.instance)

@@ -1,0 +1,98 @@
+"""Settings of access control: the table `[acl]` of the configuration file."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Any
+
+from attrs import Attribute, field, frozen
+from attrs.validators import instance_of
+
+from catalog.errors import ConfigError
+from quorumkit._durable_files import fixed_path
+
+POLICIES = ("allow", "deny")
+AUDIT_BYTES_MIN = 4096
+
+
+def _check_default(_self: object, attribute: Attribute[Any], value: object) -> None:
+    if value not in POLICIES:
+        raise ConfigError(f"acl {attribute.name} must be 'allow' or 'deny', not {value!r}")
+
+
+def _check_secret(_self: object, attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, str) or len(value) > 1024 or not (value.isprintable()):
+        raise ConfigError(f"acl {attribute.name} must be a text of at most 1024 characters")
+
+
+def _secret() -> Any:
+    return field(default="", repr=False, validator=_check_secret)
+
+
+def _patterns(value: Sequence[str]) -> tuple[str, ...]:
+    if isinstance(value, str) or not all(isinstance(one, str) for one in value):
+        raise ConfigError(f"acl gossip_services must be a list of names, not {value!r}")
+    return tuple(value)
+
+
+def optional_path(value: Path | str | None) -> Path | None:
+    """Convert a setting that names a file."""
+    if value == "":  # as from an unset variable; `Path` would take the working directory
+        raise ConfigError("the path of a file or directory is empty: give one, or omit the setting")
+    return None if value is None else fixed_path(value)
+
+
+@frozen(kw_only=True)
+class AccessConfig:
+    """Access control settings; see docs/registries/access-control.md."""
+
+    enabled: bool = field(default=False, validator=instance_of(bool))
+    """Check the token of each request; set it on all agents, servers first."""
+    default_policy: str = field(default="allow", validator=_check_default)
+    """The decision when no rule matches: `allow` or `deny`. It never gives access to tokens and
+    policies, nor to snapshots, which contain them."""
+    report_only: bool = field(default=False, validator=instance_of(bool))
+    """Log each request that would be denied, and carry it out. Tokens, policies and snapshots are
+    protected all the same. A reload applies this setting."""
+    initial_management: str = _secret()
+    """For servers: the secret of a token that may do everything. The leader creates it."""
+    agent: str = _secret()
+    """The token for the agent's own work: its node, and removing services. Servers use
+    `initial_management` if there is neither this nor `default`."""
+    default: str = _secret()
+    """The token of users of this agent's HTTP and DNS interfaces who present none."""
+    dns: str = _secret()
+    """The token for DNS queries; without it they use `default`."""
+    agent_recovery: str = _secret()
+    """A token that may change this agent, also while no server responds."""
+    primary_datacenter: str = field(default="", validator=instance_of(str))
+    """The data centre that has the tokens and policies; empty: this one has its own."""
+    gossip_services: tuple[str, ...] = field(default=(), converter=_patterns)
+    """Names of the services that may use gossip replication, such as `web` or `cache-*`; the same
+    on all agents. No server checks their instances: every agent with the gossip key can add one."""
+    audit_log: Path | None = field(default=None, converter=optional_path)
+    """A file to which each decision is written as a line of JSON; `None`: none."""
+    audit_log_bytes_max: int = field(default=64 * 1024 * 1024, validator=instance_of(int))
+    """The size at which the audit log is rotated."""
+    audit_log_files_max: int = field(default=10, validator=instance_of(int))
+    """The number of older files that are kept."""
+
+    @property
+    def denies(self) -> bool:
+        """True if requests are denied unless a rule allows them."""
+        return self.enabled and self.default_policy == "deny" and not self.report_only
+
+    def __attrs_post_init__(self) -> None:
+        if self.audit_log_bytes_max < AUDIT_BYTES_MIN or self.audit_log_files_max < 1:
+            raise ConfigError(
+                f"acl audit_log_bytes_max must be at least {AUDIT_BYTES_MIN}, and "
+                f"audit_log_files_max at least 1"
+            )
+        if self.report_only and not self.enabled:
+            raise ConfigError("acl report_only needs enabled = true")
+
+    def allows_gossip(self, service: str) -> bool:
+        """Return true if a service of this name may use gossip replication."""
+        return not self.enabled or any(fnmatchcase(service, one) for one in self.gossip_services)

@@ -1,0 +1,347 @@
+"""Settings of an agent.
+
+Durations are in seconds. The constructor refuses invalid settings with an error that names the
+setting, so an agent that starts has valid settings.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterable, Mapping
+from math import inf
+from pathlib import Path
+from typing import Any, Self, TypeGuard, cast
+from uuid import UUID
+
+from attrs import Attribute, evolve, field, frozen
+from attrs.validators import instance_of
+
+import quorum
+import rumor
+from catalog._config import PORT
+from catalog._config.access import AccessConfig, optional_path
+from catalog._config.addresses import parse_address
+from catalog._config.autopilot import AutopilotConfig
+from catalog._config.tls import AnyTrust, SecretTrust, Trust, role_name
+from catalog.errors import ConfigError
+from catalog.limits import SERVERS_MAX, check_meta, check_name, frozen_mapping
+from quorumkit._addresses import WILDCARDS, address_list, is_srv_name
+from quorumkit._secret import read_secret
+from rumor.wire import KEY_BYTES
+
+RAFT = evolve(quorum.Config.lan(), commit_delay=0.0)
+"""Followers learn of each commit at once, because many clients wait there for changes."""
+
+RAFT_COMMAND_BYTES_MIN = 2 * 1024 * 1024
+"""The least `raft.command_bytes_max`: agents make batches of up to 1 MiB, which must fit."""
+
+DEFAULT_CLUSTER = "default"
+"""Unrelated clusters may have this name, so it does not prove that two agents belong together."""
+
+DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
+"""The name of a data centre, which is also a label in DNS."""
+
+POOL_BYTES_MAX = 60
+"""Length of the names of cluster and data centre together; each gossip packet contains them."""
+
+META_BYTES_MAX = 256
+"""Length of all keys and values in `meta` together: they travel in one datagram."""
+
+GOSSIP_SERVICES_BYTES_CEILING = 1024 * 1024
+"""Half of what gossip carries for one member; the rest is for the results of checks."""
+
+
+def is_loopback(host: str) -> bool:
+    """Return true if only this machine can reach an address."""
+    return host in ("localhost", "::1") or host.startswith("127.")
+
+
+def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
+    if value is not None:
+        parse_address(value, what=attribute.name)
+
+
+def _check_join(_self: AgentConfig, attribute: Attribute[Any], value: tuple[str, ...]) -> None:
+    for seed in value:
+        if not is_srv_name(seed):
+            parse_address(seed, what=attribute.name)
+
+
+def _check_name(self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    try:
+        check_name(self, attribute, value)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+    if len(str(value).encode()) > 64:
+        raise ConfigError(f"{attribute.name} has at most 64 bytes; {value!r} is longer")
+
+
+def _check_datacenter(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, str) or not DATACENTER.fullmatch(value):
+        raise ConfigError(
+            f"datacenter must be 1 to 63 letters, digits, '-' and '_', not {value!r}: it is a part "
+            f"of names"
+        )
+
+
+def _check_duration(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if not _is_number(value) or not 0 < value < 86400 * 366:
+        raise ConfigError(f"{attribute.name} must be a number of seconds above 0, not {value!r}")
+
+
+def _check_retry_join(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
+    if not _is_number(value) or not 0 <= value < inf:
+        raise ConfigError(
+            f"retry_join must be a number of seconds, not {value!r}; addresses belong in join"
+        )
+
+
+def _check_flag(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, bool):
+        raise ConfigError(f"{attribute.name} must be True or False, not {value!r}")
+
+
+def _check_maintenance(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, str | None):
+        raise ConfigError(f"maintenance must be a text with the reason, not {value!r}")
+
+
+def _check_gossip_bytes(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if type(value) is not int or not 0 <= value <= GOSSIP_SERVICES_BYTES_CEILING:
+        raise ConfigError(
+            f"{attribute.name} must be 0 to {GOSSIP_SERVICES_BYTES_CEILING} bytes, not {value!r}"
+        )
+
+
+def _is_number(value: object) -> TypeGuard[float]:
+    return isinstance(value, int | float) and not isinstance(value, bool)
+
+
+def _check_meta(self: AgentConfig, attribute: Attribute[Any], value: Mapping[str, str]) -> None:
+    try:
+        check_meta(self, attribute, cast("Mapping[object, object]", value))
+    except (TypeError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+    size = sum(len(key.encode()) + len(text.encode()) for key, text in value.items())
+    if size > META_BYTES_MAX:
+        raise ConfigError(f"meta takes {size} bytes, at most {META_BYTES_MAX} travel by gossip")
+
+
+def _check_node_id(_self: AgentConfig, _attribute: Attribute[Any], value: str) -> None:
+    try:
+        valid = value == "" or value == str(UUID(value))
+    except (TypeError, ValueError, AttributeError):
+        valid = False
+    if not valid:
+        raise ConfigError(f"node_id must be a UUID in lower case, not {value!r}")
+
+
+def _check_key(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
+    if value is None:
+        return
+    try:
+        size = len(base64.b64decode(value, validate=True))
+    except (TypeError, ValueError):
+        size = 0
+    if size not in KEY_BYTES:
+        raise ConfigError(f"{attribute.name} must be 32 random bytes as base64 (or 16, or 24)")
+
+
+def _strings(value: Iterable[str]) -> tuple[str, ...]:
+    return address_list(value)
+
+
+@frozen
+class AgentConfig:
+    """Settings of one agent; see `open_catalog`."""
+
+    name: str = field(validator=_check_name)
+    """The name of the agent and its node, unique in the cluster."""
+    server: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """Take part in Raft. Other agents only gossip, and run the checks of their node."""
+    serverless: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """The cluster has no servers: all services use gossip replication, and there are no keys,
+    sessions or locks. Set it on all agents."""
+    bind: str = field(default=f"127.0.0.1:{PORT}", kw_only=True, validator=_check_bind)
+    """`host:port` at which the agent listens for all protocols, TCP and UDP; port 0: any free
+    port."""
+    advertise: str | None = field(default=None, kw_only=True, validator=_check_bind)
+    """`host:port` at which others reach this agent, if it is not `bind`: behind NAT, or if `bind`
+    is a wildcard address. If the host is a name, the agent follows the changes of its address."""
+    data_dir: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The directory for a server's log, and for every agent's registrations and gossip encryption
+    keys. `None`: all of this is in memory, and lost when the agent stops."""
+    join: tuple[str, ...] = field(
+        default=(), kw_only=True, converter=_strings, validator=_check_join
+    )
+    """Some agents of the cluster, as `host:port` or as names of SRV records. They are resolved at
+    each attempt, and one that answers is enough; see docs/registries/discovery.md."""
+    retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
+    """Seconds for which the agent tries to join before it fails to start; 0: one attempt. Unlike
+    in Consul, the addresses are in `join`."""
+    bootstrap_expect: int = field(default=0, kw_only=True)
+    """The number of servers that bootstrap the cluster together: 1, or better 3 or 5. It must be
+    the same on all of them. Servers that have data ignore it. A server that finds an existing
+    cluster joins it in any case; 0: it waits for one."""
+    datacenter: str = field(default="dc1", kw_only=True, validator=_check_datacenter)
+    """The data centre of the agent. Agents of other data centres are only reached through the WAN
+    gossip pool of the servers."""
+    cluster: str = field(default=DEFAULT_CLUSTER, kw_only=True, validator=_check_name)
+    """The name of the cluster. Agents of other clusters are refused."""
+    meta: Mapping[str, str] = field(
+        factory=dict, kw_only=True, converter=frozen_mapping, validator=_check_meta, hash=False
+    )
+    """Metadata of the node, which other agents and clients can read."""
+    node_id: str = field(default="", kw_only=True, validator=_check_node_id)
+    """The UUID of this node. Empty: the agent chooses one at its first start, and keeps it in
+    `data_dir`."""
+    hold: float = field(default=7.0, kw_only=True, validator=_check_duration)
+    """Seconds for which a request waits for a leader before it fails; longer than an election."""
+    acl: AccessConfig = field(
+        default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
+    )
+    """Access control; it is disabled by default."""
+    secret: str | None = field(default=None, kw_only=True, repr=False)
+    """The output of `quorum secret`, the same for all agents and users. It replaces the TLS files
+    and the gossip keys, and each holder has all roles. Default: `QUORUM_SECRET`."""
+    secret_file: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """A file with the secret. Default: `QUORUM_SECRET_FILE`."""
+    insecure: bool = field(default=False, kw_only=True, validator=_check_flag)
+    """Run outside loopback without a secret or TLS, although any program that reaches the port can
+    change the data. `QUORUM_INSECURE=1` does the same."""
+    tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The certificate (PEM) of the authority that signs those of all agents and users. Set
+    `tls_ca`, `tls_cert` and `tls_key` together; without them or a secret there is no TLS."""
+    tls_cert: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The agent's certificate (PEM), with its name and role; `catalog tls create` makes it."""
+    tls_key: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The private key (PEM, not encrypted) of that certificate."""
+    encrypt: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
+    """The gossip encryption key, the same on all agents: 32 random bytes as base64. After
+    `catalog keyring` has changed the keys, those in `data_dir` are used until you change this."""
+    bind_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
+    """`host:port` at which a server listens for servers of other data centres, TCP and UDP. `None`:
+    this server does not connect to other data centres."""
+    advertise_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
+    """`host:port` at which other data centres reach this server, if it is not `bind_wan`."""
+    retry_join_wan: tuple[str, ...] = field(
+        default=(), kw_only=True, converter=_strings, validator=_check_join
+    )
+    """`bind_wan` of some servers of other data centres. The server tries to join them until it
+    succeeds, and works meanwhile. One that answers is enough for all servers of both data
+    centres."""
+    encrypt_wan: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
+    """The encryption key of the WAN gossip pool, the same on all servers of all data centres."""
+    connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
+    """Connections for requests that one host may open to this agent."""
+    sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
+    """Seconds between two full comparisons of the agent's registrations with the catalog."""
+    enable_script_checks: bool = field(default=False, kw_only=True, validator=_check_flag)
+    """Allow checks that run programs. Every client that can register a check can then run any
+    program as the user of this agent."""
+    maintenance: str | None = field(default=None, kw_only=True, validator=_check_maintenance)
+    """Start in maintenance mode, for this reason: no consumer uses the node's services until
+    `Catalog.maintain(enable=False)`. `None`: start in the mode in which the agent stopped."""
+    gossip_services_bytes_max: int = field(
+        default=256 * 1024, kw_only=True, validator=_check_gossip_bytes
+    )
+    """The size of this agent's services with gossip replication, up to 1 MiB; every agent has a
+    copy. It counts their definitions, so the result of a check never displaces a service."""
+    autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
+    """The rules by which the leader adds voters and replaces lost ones."""
+    raft: quorum.Config = field(default=RAFT, kw_only=True)
+    gossip: rumor.Config = field(factory=rumor.Config.lan, kw_only=True)
+    gossip_wan: rumor.Config = field(factory=rumor.Config.wan, kw_only=True)
+
+    def __attrs_post_init__(self) -> None:
+        expect = self.bootstrap_expect
+        if isinstance(expect, bool) or not isinstance(expect, int) or expect < 0:
+            raise ConfigError(f"bootstrap_expect must be a count of servers, not {expect!r}")
+        if expect > SERVERS_MAX:
+            raise ConfigError(f"bootstrap_expect is {expect}, at most {SERVERS_MAX}: take 3 or 5")
+        if expect and not self.server:
+            raise ConfigError("bootstrap_expect is for servers only: set server=True, or drop it")
+        if self.server and not expect and self.data_dir is None and not self.join:
+            raise ConfigError(
+                "a server without data needs bootstrap_expect: 1 to be alone, 3 or 5 to found a "
+                "cluster with others; or join, with the address of a cluster to join"
+            )
+        if self.serverless and (self.server or self.acl.enabled):
+            raise ConfigError("a serverless agent can neither be a server nor use access control")
+        given = [file is not None for file in (self.tls_ca, self.tls_cert, self.tls_key)]
+        if any(given) and not all(given):
+            raise ConfigError("tls_ca, tls_cert and tls_key belong together: give all three")
+        if self.connections_per_host_max < 1:
+            raise ConfigError("connections_per_host_max must be at least 1")
+        if self.raft.command_bytes_max < RAFT_COMMAND_BYTES_MIN:
+            raise ConfigError(
+                f"raft.command_bytes_max is {self.raft.command_bytes_max}, must be at least "
+                f"{RAFT_COMMAND_BYTES_MIN}, so that the agents' own commands fit: leave it out"
+            )
+        self._check_addresses()
+
+    def _check_addresses(self) -> None:
+        places = [("bind", self.bind, self.advertise)]
+        if self.bind_wan is not None:
+            places.append(("bind_wan", self.bind_wan, self.advertise_wan))
+        for name, bind, advertise in places:
+            if parse_address(address := advertise or bind)[0] in WILDCARDS:
+                raise ConfigError(
+                    f"{address!r} stands for all interfaces: set "
+                    f"{name.replace('bind', 'advertise')} to the address at which others reach it"
+                )
+        if self.bind_wan is not None and not self.server:
+            raise ConfigError("bind_wan is for servers: remove it, or set server = true")
+        if self.bind_wan is None and (
+            self.advertise_wan or self.retry_join_wan or self.encrypt_wan
+        ):
+            raise ConfigError("advertise_wan, retry_join_wan and encrypt_wan need bind_wan")
+        if len(self.cluster.encode()) + len(self.datacenter) > POOL_BYTES_MAX:
+            raise ConfigError(
+                f"cluster and datacenter have at most {POOL_BYTES_MAX} bytes together"
+            )
+
+    @property
+    def pool(self) -> str:
+        """The name of the gossip pool of this data centre."""
+        return f"{self.cluster}/{self.datacenter}"
+
+    @property
+    def pool_wan(self) -> str:
+        """The name of the WAN gossip pool, which no data centre can have."""
+        return f"{self.cluster}/*"
+
+    @property
+    def certificate_names(self) -> tuple[str, str]:
+        """The names that the agent's certificate must have: its own, and that of its role."""
+        return self.name, role_name("server" if self.server else "client", self.datacenter)
+
+    def read_secret(self) -> str | None:
+        """Return the secret from the settings or the variables, or raise `ConfigError`."""
+        has_files = self.tls_cert is not None
+        secret = read_secret(
+            self.secret, self.secret_file, has_certificates=has_files, error=ConfigError
+        )
+        if secret and (self.encrypt or self.encrypt_wan):
+            raise ConfigError("the secret also encrypts gossip: leave encrypt and encrypt_wan out")
+        return secret
+
+    def trust(self) -> AnyTrust | None:
+        """Return the certificates for TLS; raise `ConfigError` if the files cannot be used."""
+        if secret := self.read_secret():
+            return SecretTrust(secret)
+        if self.tls_ca is None or self.tls_cert is None or self.tls_key is None:
+            return None
+        trust = Trust(self.tls_ca, self.tls_cert, self.tls_key, names=self.certificate_names)
+        trust.check_own()
+        return trust
+
+    @classmethod
+    def dev(cls, *, name: str = "dev", bind: str = f"127.0.0.1:{PORT}") -> Self:
+        """Return the settings of a single server in memory, for trying things out.
+
+        Its election timeout is short, because it waits for no other server.
+        """
+        raft = quorum.Config(election_timeout=0.1)
+        return cls(name, server=True, bind=bind, bootstrap_expect=1, raft=raft)

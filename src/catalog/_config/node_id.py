@@ -1,0 +1,39 @@
+"""The ID of an agent's node: a UUID that stays the same while the node keeps its data.
+
+Names can be given to another machine, and service IDs are unique on one node only. So clients such
+as Traefik tell the instances of a service apart by node ID and service ID.
+"""
+
+from __future__ import annotations
+
+import uuid
+from typing import Final
+
+from attrs import evolve
+
+from catalog._config.agent import AgentConfig
+from catalog._config.saved_files import SavedFile
+from catalog.errors import StartError
+
+FILE: Final = "node-id"
+
+
+def with_node_id(config: AgentConfig) -> AgentConfig:
+    """Return the settings with a node ID: that of the settings or of `data_dir`, or a new one.
+
+    Raises:
+        StartError: the file in `data_dir` cannot be read or written, or does not contain a UUID.
+
+    """
+    if config.node_id:
+        return config
+    remedy = "it does not contain a UUID: delete it, and the agent chooses a new node ID"
+    file = SavedFile(config.data_dir, FILE, uuid.UUID, remedy)
+    node_id = file.load()
+    if node_id is None:
+        node_id = uuid.uuid4()
+        try:
+            file.save(node_id)
+        except OSError as error:
+            raise StartError(f"{file} cannot be written: {error.strerror}") from error
+    return evolve(config, node_id=str(node_id))

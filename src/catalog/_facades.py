@@ -1,0 +1,173 @@
+"""The common part of `catalog.aio` and `catalog.blocking`: all that needs no call into trio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+import quorum
+from catalog._agent import Agent, LeaderWork
+from catalog._api import Catalog
+from catalog._client.keep import KeptRow
+from catalog._client.locks import Held, Lease, LiveSession
+from catalog._client.subscriptions import BaseSubscription
+from catalog._registry.base import BaseRegistry
+from catalog._registry.keys.values import FencingToken
+from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
+from quorumkit._bridge.callers import C, Facade
+from quorumkit._bridge.portal import Ended, Portal, with_portal
+from quorumkit._bridge.user_functions import Adapt, adapted
+
+L = TypeVar("L", bound=Lease)
+T = TypeVar("T")
+V = TypeVar("V")
+if TYPE_CHECKING:  # with the default, users can write `Catalog` without an argument
+    import typing_extensions
+
+    R_co = typing_extensions.TypeVar("R_co", bound=Catalog, default=Catalog, covariant=True)
+else:
+    R_co = TypeVar("R_co", bound=Catalog, covariant=True)
+
+LAPSED: Final = "the session was closed, or not renewed within its TTL: others may hold its keys"
+
+
+class LeaseFacade(Facade[C, L]):
+    """A lock or session that the servers can revoke before its `with` block ends."""
+
+    @property
+    def lost(self) -> str:
+        """The reason for the loss; empty if nothing was lost."""
+        return self.inner.lost or (LAPSED if self.inner.has_lapsed else "")
+
+    def check(self) -> None:
+        """Raise `SessionLost` after a loss. Call it before each step that needs the lock."""
+        if lost := self.lost:
+            raise SessionLost(lost)
+
+
+class HeldFacade(LeaseFacade[C, Held]):
+    """The state of a `catalog.Held`."""
+
+    @property
+    def key(self) -> str:
+        """The name of the key."""
+        return self.inner.key
+
+    @property
+    def token(self) -> FencingToken:
+        """The fencing token: show it to the protected resource. It grows with each holder."""
+        return self.inner.token
+
+
+class SessionFacade(LeaseFacade[C, LiveSession]):
+    """The state of a `catalog.LiveSession`."""
+
+    @property
+    def id(self) -> str:
+        """The session's ID, for `acquire` and `release`."""
+        return self.inner.id
+
+
+class KeptRowFacade(Facade[C, KeptRow[T]]):
+    """The state of a `catalog.KeptRow`."""
+
+    @property
+    def key(self) -> str:
+        """The key of the row in its table."""
+        return self.inner.key
+
+    @property
+    def lost(self) -> str:
+        """The reason why the row may be gone at present; empty while it is kept."""
+        return self.inner.lost
+
+    def check(self) -> None:
+        """Raise `RowLost` while the row is `lost`. An exclusive block in a thread needs this."""
+        self.inner.check()
+
+    def seconds_left(self) -> float:
+        """Return the time for which the row will not expire, even without another renewal."""
+        return self.inner.seconds_left()
+
+
+class SubscriptionFacade(Generic[V, T]):
+    """The state of a `catalog.Subscription`."""
+
+    _subscription: BaseSubscription[Any, V, T]
+
+    @property
+    def known(self) -> bool:
+        """True once the first state has been received."""
+        return self._subscription.known
+
+    @property
+    def index(self) -> int:
+        """The log index up to which `view` has all changes; 0 before the first answer."""
+        return self._subscription.index
+
+
+class AgentFacade:
+    """The name and the addresses of a `catalog.Agent`."""
+
+    inner: Agent
+
+    @property
+    def name(self) -> str:
+        """The name of the agent and of its node."""
+        return self.inner.name
+
+    @property
+    def address(self) -> str:
+        """`host:port` at which other agents and clients reach this one."""
+        return self.inner.address
+
+    @property
+    def address_wan(self) -> str | None:
+        """`host:port` at which servers of other data centres reach this one; `None`: nowhere."""
+        return self.inner.address_wan
+
+    @property
+    def knows_all_members(self) -> bool:
+        """True for a server after its first minute, in which `members` may lack living ones."""
+        return self.inner.knows_all_members
+
+
+def adapt_argument(facade: Callable[[Portal, Agent], object], argument: Any, adapt: Adapt) -> Any:
+    """Return an argument of `open_catalog` whose functions run where the user's code runs."""
+    if isinstance(argument, BaseRegistry | type):
+        return argument
+    if isinstance(argument, Iterable):
+        return [_adapt_work(work, facade, adapt) for work in argument]
+    return adapted(argument, adapt)
+
+
+def _adapt_work(
+    work: LeaderWork, facade: Callable[[Portal, Agent], object], adapt: Adapt
+) -> LeaderWork:
+    if adapt(work) is work:  # trio runs it, so it needs no facade
+        return work
+
+    @wraps(work)
+    async def run(agent: Agent) -> Any:
+        # The portal ends with this run. So a thread, which cannot be cancelled, can do nothing more
+        # through its facade once the leadership has ended.
+        async with with_portal(nullcontext()) as (portal, _):
+            try:
+                return await adapt(lambda: work(facade(portal, agent)))()
+            except Exception as error:  # noqa: BLE001 - the portal would wrap it in a group
+                failure = error
+        raise failure
+
+    return run
+
+
+def ended(error: Ended) -> CatalogError:
+    """Return the error for a call that was running, or came, when the connection ended."""
+    return Indeterminate(error.reason) if error.in_doubt else NoServers(error.reason)
+
+
+def stopped(error: Ended) -> quorum.Stopped:
+    """Return that error for a server of `open_replica`, whose errors are those of `quorum`."""
+    return quorum.Stopped(error.reason, in_doubt=error.in_doubt)

@@ -1,0 +1,112 @@
+"""The tokens that an agent has for its own work, and for users who present none.
+
+Those of `AgentTokens.set` replace those of the configuration file, and survive restarts
+in `data_dir/tokens.json`, which only the agent's user can read.
+"""
+
+from __future__ import annotations
+
+import enum
+from logging import WARNING
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from catalog._callers import WRITE, Caller, Need, needs
+from catalog._config.access import AccessConfig
+from catalog._config.saved_files import SavedFile
+from catalog._log import log_event
+from catalog._port.offers import offered
+from catalog.errors import DISABLED, AccessDisabled, CatalogError
+
+FILE: Final = "tokens.json"
+
+
+class AgentToken(enum.Enum):
+    """The purposes for which an agent has tokens of its own."""
+
+    DEFAULT = "default"
+    """The token for users of the agent's HTTP and DNS interfaces who present no token."""
+    AGENT = "agent"
+    """The token for the agent's own node and coordinate. It takes precedence over the default."""
+    DNS = "dns"
+    """The token for DNS queries. It takes precedence over the default token."""
+    RECOVERY = "agent_recovery"
+    """Known to this agent only: it may change this agent, also while no server responds."""
+    REPLICATION = "replication"
+    """Stored for Consul's clients, and not used."""
+    SERVICES = "config_file_service_registration"
+    """The token for the services in the configuration file. It takes precedence over the default
+    token."""
+
+
+class AgentTokens:
+    """Secrets by purpose."""
+
+    def __init__(self, config: AccessConfig, directory: Path | None, *, server: bool) -> None:
+        """Read the saved tokens; raise `StartError` if the file is damaged."""
+        self._config = config
+        self._configured = {
+            AgentToken.DEFAULT: config.default,
+            AgentToken.AGENT: config.agent,
+            AgentToken.DNS: config.dns,
+            AgentToken.RECOVERY: config.agent_recovery,
+        }
+        self._last = config.initial_management if server else ""
+        """The token for a server's own work, if there is no other."""
+        remedy = "delete it, and set the tokens again"
+        self._file = SavedFile(directory, FILE, dict[str, str], remedy)
+        self._saving = trio.Lock()
+        self._saved = (self._file.load() or {}) if config.enabled else {}
+        if config.enabled and self.default:
+            text = (
+                "HTTP and DNS clients without a token have the permissions of the default token; "
+                "prefer a token for each client, and the dns token"
+            )
+            log_event(WARNING, "default_token", text)
+
+    def get(self, purpose: AgentToken) -> str:
+        """Return the token for exactly this purpose, without fallbacks; empty if there is none."""
+        return self._saved.get(purpose.value) or self._configured.get(purpose, "")
+
+    @property
+    def default(self) -> str:
+        """The token of users who present none."""
+        return self.get(AgentToken.DEFAULT)
+
+    @property
+    def agent(self) -> str:
+        """The token for the agent's own work."""
+        return self.get(AgentToken.AGENT) or self.default or self._last
+
+    @property
+    def dns(self) -> str:
+        """The token for DNS."""
+        return self.get(AgentToken.DNS) or self.default
+
+    @property
+    def services(self) -> str:
+        """The token for the services in the configuration file."""
+        return self.get(AgentToken.SERVICES) or self.default or self.agent
+
+    @offered()
+    @needs(Need("agent", WRITE))
+    async def set(self, _caller: Caller, purpose: AgentToken, secret: str) -> None:
+        """Replace a token ("": none), and save it; raise `CatalogError` if it cannot be saved."""
+        if not self._config.enabled:
+            raise AccessDisabled(DISABLED)
+        AccessConfig(agent=secret)  # it must be valid as a setting
+        self._saved[purpose.value] = secret
+        if self._file.directory is None:
+            text = "this agent has no data_dir: its tokens are lost when it stops"
+            log_event(WARNING, "tokens_not_saved", text)
+            return
+        try:
+            async with self._saving:  # or an older set of tokens could replace a newer one
+                await trio.to_thread.run_sync(self._file.save, dict(self._saved))
+        except OSError as error:
+            raise CatalogError(
+                f"{self._file} cannot be written: {error}. The token is in use until this agent "
+                f"stops: correct the cause, and set it again"
+            ) from error

@@ -1,0 +1,171 @@
+"""The permissions of the tokens that an agent has seen, each kept current by a watch.
+
+They stay in use while no server answers. An agent without a replica also has them on its disk, for
+a restart during an outage; that file has only hashes of the secrets. Unknown tokens are never
+remembered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from math import inf
+from pathlib import Path
+from typing import Final
+
+import trio
+from attrs import Factory, define
+
+import quorum
+from catalog._config.saved_files import SavedFile
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Bearer
+from catalog._servers.servers import Servers
+from catalog.errors import CatalogError, StartError, TokenNotFound, Unavailable
+
+FILE: Final = "permissions.json"
+TOKENS_MAX: Final = 1024
+"""If more tokens are watched or saved, those that were used least recently are forgotten."""
+IDLE_SECONDS: Final = 600.0
+"""A token is watched until this time after its last use."""
+ASK_SECONDS: Final = 1.0
+"""The longest wait for the servers if a token's earlier permissions are known."""
+AWAY_SECONDS: Final = 3.0
+"""After such a wait was in vain, no call with a known token waits for this time."""
+SAVE_SECONDS: Final = 0.25
+"""The pause after each write of the file, so that changes share the next one."""
+
+
+@define(eq=False)
+class _Watched:
+    bearer: Bearer
+    used_at: float
+    scope: trio.CancelScope = Factory(trio.CancelScope)
+    listeners: dict[Callable[[Bearer | None], None], None] = Factory(dict)
+
+
+class KnownTokens:
+    """Finds the bearers of secrets. `saved` is `None` on a server, whose replica has all tokens."""
+
+    def __init__(self, servers: Servers, nursery: trio.Nursery, saved: SavedTokens | None) -> None:
+        self._servers, self._nursery, self._saved = servers, nursery, saved
+        self._watched: dict[str, _Watched] = {}
+        self._away_until = -inf
+
+    async def find(self, secret: str, *, fresh: bool = False) -> Bearer:
+        """Return the bearer of a token; with `fresh`, try to see all earlier changes of it.
+
+        Raises:
+            TokenNotFound: there is no such token.
+            Unavailable: the token is new here, and no server answers.
+
+        """
+        watched = self._watched.get(secret)
+        bearer = None if watched is None else watched.bearer
+        if bearer is None and self._saved is not None:
+            bearer = self._saved.get(secret)
+        try:
+            if bearer is None:
+                bearer = await self._ask(secret, fresh=fresh)
+            elif fresh or watched is None or self._saved is None:
+                bearer = await self._briefly(lambda: self._ask(secret, fresh=fresh)) or bearer
+        except TokenNotFound:
+            self._note(secret, None)
+            raise
+        self._keep_watching(secret, bearer)
+        return bearer
+
+    @contextmanager
+    def listening(self, secret: str, changed: Callable[[Bearer | None], None]) -> Iterator[None]:
+        """During the block, report each change of a token that was just found; `None`: its end."""
+        listeners = self._watched[secret].listeners if secret in self._watched else {}
+        listeners[changed] = None
+        try:
+            yield
+        finally:
+            del listeners[changed]
+
+    async def _ask(self, secret: str, *, fresh: bool) -> Bearer:
+        servers = self._servers.with_token(secret)
+        if not fresh:
+            bearer, age = await servers.look_with_age(Tokens.resolve)
+            # A server that has not caught up since its start may have tokens that ended long ago.
+            if age < inf or (self._saved is None and not secret):
+                return bearer
+        return await servers.read(Tokens.resolve)
+
+    async def _briefly(self, ask: Callable[[], Awaitable[Bearer]]) -> Bearer | None:
+        """Return the servers' answer; `None` if it does not come at once."""
+        if trio.current_time() >= self._away_until:
+            with trio.move_on_after(ASK_SECONDS), suppress(Unavailable):
+                return await ask()
+            self._away_until = trio.current_time() + AWAY_SECONDS
+        return None
+
+    def _keep_watching(self, secret: str, bearer: Bearer) -> None:
+        watched = self._watched.pop(secret, None)
+        if watched is None:
+            watched = _Watched(bearer, 0.0)
+            self._note(secret, bearer)
+            self._nursery.start_soon(self._watch, secret, watched)
+        self._watched[secret], watched.used_at = watched, trio.current_time()
+        if len(self._watched) > TOKENS_MAX:
+            self._watched.pop(next(iter(self._watched))).scope.cancel()
+
+    async def _watch(self, secret: str, watched: _Watched) -> None:
+        results = self._servers.with_token(secret).watch(Tokens.resolve)
+        with watched.scope, suppress(CatalogError):  # the next use of the token asks again
+            try:
+                while watched.listeners or trio.current_time() < watched.used_at + IDLE_SECONDS:
+                    with trio.move_on_after(IDLE_SECONDS):
+                        watched.bearer = await anext(results)
+                        self._note(secret, watched.bearer)
+            except TokenNotFound:
+                self._note(secret, None)
+        if self._watched.get(secret) is watched:
+            del self._watched[secret]
+
+    def _note(self, secret: str, bearer: Bearer | None) -> None:
+        """Save a token's new state, and tell its listeners."""
+        if self._saved is not None:
+            self._saved.set(secret, bearer)
+        if (watched := self._watched.get(secret)) is not None:
+            for changed in watched.listeners:
+                changed(bearer)
+            if bearer is None:
+                self._watched.pop(secret).scope.cancel()
+
+
+class SavedTokens:
+    """The last known state of tokens; without a directory it is only in memory."""
+
+    def __init__(self, directory: Path | None) -> None:
+        self._file = SavedFile(directory, FILE, dict[str, Bearer], "delete it")
+        self._bearers: dict[str, Bearer] = {}
+        self._changed = trio.Event()
+        with suppress(StartError):  # it is only a cache
+            self._bearers = self._file.load() or {}
+
+    def get(self, secret: str) -> Bearer | None:
+        """Return a token as it was last seen."""
+        return self._bearers.get(quorum.caller_of(secret))
+
+    def set(self, secret: str, bearer: Bearer | None) -> None:
+        """Remember a token; `None`: it has ended."""
+        key = quorum.caller_of(secret)
+        if self._bearers.pop(key, None) != bearer:
+            self._changed.set()
+        if bearer is not None:
+            self._bearers[key] = bearer
+        if len(self._bearers) > TOKENS_MAX:
+            del self._bearers[next(iter(self._bearers))]
+
+    async def run(self) -> None:
+        """Write the changes until cancelled."""
+        while (directory := self._file.directory) is not None:
+            await self._changed.wait()
+            self._changed = trio.Event()
+            if not await self._file.try_to_save(dict(self._bearers)):
+                with suppress(OSError):  # the old file may have tokens that have ended
+                    await trio.to_thread.run_sync((directory / FILE).unlink)
+            await trio.sleep(SAVE_SECONDS)

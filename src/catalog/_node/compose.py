@@ -1,0 +1,66 @@
+"""The composition of a node, given a network and a disk; the clock is trio's.
+
+`open_catalog` passes sockets and files. `catalog.testing` passes models of them, and so runs
+the same composition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from random import Random
+
+import rumor
+from catalog._cluster.data_directory import DataDirectory
+from catalog._cluster.membership import open_membership
+from catalog._config.agent import AgentConfig
+from catalog._node.control import AgentControl, Reloader
+from catalog._node.running import NodeOptions, RunningNode
+from catalog._port.network import Network
+from catalog._registry.base import BaseRegistry
+from catalog._registry.calls import check_reactions
+from catalog._wan.pool import open_pool
+from catalog.errors import ConfigError
+from quorumkit._nursery import background_tasks
+
+
+@asynccontextmanager
+async def compose(
+    config: AgentConfig,
+    registry: BaseRegistry,
+    network: Network,
+    home: DataDirectory,
+    options: NodeOptions = NodeOptions(),  # noqa: B008 - a frozen value
+    *,
+    wan: Network | None = None,
+    discover: rumor.Discovery | None = None,
+    reload: Reloader | None = None,
+    random: Random | None = None,
+) -> AsyncIterator[RunningNode]:
+    """Run a node until the block ends. `open_catalog` describes the arguments and the errors.
+
+    `network` has its transports in its data centre, and `wan` those between the data centres.
+    """
+    if not isinstance(registry, BaseRegistry):
+        raise ConfigError(
+            f"the registry must be a new object of a subclass of BaseRegistry, such as "
+            f"`Registry()`, not {registry!r:.100}"
+        )
+    check_reactions(registry)
+    random = random or Random()
+    async with AsyncExitStack() as stack:
+        pool = None
+        if wan is not None:
+            pool = await stack.enter_async_context(open_pool(config, wan, random))
+        membership = await stack.enter_async_context(
+            open_membership(config, network, home, random=random)
+        )
+        exits = stack.enter_context(ExitStack())
+        nursery = await stack.enter_async_context(background_tasks())
+        node = RunningNode(
+            membership, registry, options, pool=pool, nursery=nursery, exits=exits, random=random
+        )
+        node.offers.add(AgentControl(node, reload))
+        await membership.join(discover)
+        await node.start()
+        yield node

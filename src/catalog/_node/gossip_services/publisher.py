@@ -1,0 +1,197 @@
+"""Publishes this agent's gossip instances, with the results of their checks, as records."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from logging import ERROR
+from typing import Final
+
+import trio
+
+import rumor
+from catalog._log import log_event
+from catalog._node.gossip_services.records import PREFIX, Published
+from catalog._node.gossip_services.view import GossipView
+from catalog._node.local.registrations import NODE, LocalState, Registration
+from catalog._registry.services.values import GOSSIP, RAFT, CheckState, Service
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import ProtocolError
+
+TEXT_CHARS_MAX: Final = 128
+"""The part of a check's output and notes that is published."""
+ID_BYTES_MAX: Final = 510
+"""With `PREFIX`, this is the longest key of a record."""
+OVERHEAD_BYTES: Final = 64
+"""Counted towards the limit for each service, and for each of its checks."""
+
+
+class RecordPublisher:
+    """Keeps the records of this agent equal to its registrations with gossip replication."""
+
+    def __init__(
+        self,
+        local: LocalState,
+        gossip: rumor.Agent,
+        view: GossipView,
+        *,
+        bytes_max: int,
+        serverless: bool,
+    ) -> None:
+        self.serverless = serverless
+        self._bytes_max = bytes_max
+        self._local = local
+        self._gossip = gossip
+        self._view = view
+        self._names: dict[str, str] = {}
+        """The names of the services that use gossip replication, by ID."""
+        self._sizes: dict[str, int] = {}
+        """The bytes that each of them counts towards the limit."""
+        self._changed: dict[str, None] = {}
+        self._failed: dict[str, None] = {}
+        """IDs of the services whose records did not fit."""
+        self._wakeup = trio.Event()
+        self._restored = view.restoring = trio.Event()
+
+    def admit(self, service: Service) -> Service:
+        """Return a service as it is registered; raise `ValueError` if it may not use gossip."""
+        if not self.serverless and service.replication != GOSSIP:
+            return service
+        self._view.check_allowed(service.name)
+        if len(service.id.encode()) > ID_BYTES_MAX:
+            raise ValueError(
+                f"the ID of service {service.name!r} is too large for gossip: use at most "
+                f"{ID_BYTES_MAX} bytes"
+            )
+        return evolve_unchecked(service, replication=GOSSIP)
+
+    async def publish(self, key: str) -> int | None:
+        """Publish a registration that has just changed.
+
+        Return its gossip index, or `None` if the service is replicated by Raft.
+
+        Raises:
+            ProtocolError: there is no room for it.
+
+        """
+        name = self._names.get(key)
+        if name is not None:
+            self._check_room(key)
+        await self._flush()
+        if self.serverless or (name is not None and self._local.in_raft(key) is None):
+            return self._view.indexes.get(("service", name or ""), 0)
+        return None
+
+    async def run(self) -> None:
+        """Publish the results of checks, and other changes without a caller, until cancelled."""
+        await self._flush()
+        self._view.restoring = None
+        self._restored.set()
+        while True:
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
+            await self._flush()
+
+    def note(self, key: str) -> None:
+        """Note that a registration has changed; `publish` or `run` then writes its record."""
+        if (service := self._service(key)) is not None:
+            self._names[key] = service.name
+        if key in self._names or (key == NODE and self._names):
+            self._changed[key] = None
+            self._wakeup.set()
+        if self.serverless:
+            self._local.changed.clear()
+
+    def _check_room(self, key: str) -> None:
+        """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""
+        growth = self._size(key) - self._sizes.get(key, 0)
+        if growth > 0 and (total := sum(self._sizes.values()) + growth) > self._bytes_max:
+            raise ProtocolError(
+                f"service {key!r} is too large for gossip: this agent's services would take "
+                f"{total} bytes, and the limit is {self._bytes_max}; shorten or deregister some, "
+                f"or raise the limit with the setting gossip_services_bytes_max"
+            )
+
+    def _size(self, key: str) -> int:
+        """Return the size of a service, without anything that changes while it runs."""
+        if (service := self._service(key)) is None:
+            return 0
+        size = (
+            OVERHEAD_BYTES + len(key) + len(Published(_bare(service, terminating=False)).encode())
+        )
+        for check_id, run in self._local.registrations[key].runs.items():
+            size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
+        return size
+
+    async def _flush(self) -> None:
+        keys = self._changed | self._failed
+        self._changed, failed, self._failed = {}, self._failed, {}
+        try:
+            # The checks of the node come first: without them an instance would look healthy.
+            for key in dict.fromkeys((NODE, *keys) if keys else ()):
+                if not await self._write(key):
+                    if key not in failed:
+                        text = "there is no room in gossip for %(key)r"
+                        log_event(ERROR, "gossip_full", text, key=key or "the node's checks")
+                    self._failed[key] = None
+                    await self._put(key, None)  # the old record may say that it is healthy
+                keys.pop(key, None)
+        finally:
+            if keys:  # the caller was cancelled
+                self._changed |= keys
+                self._wakeup.set()
+
+    async def _write(self, key: str) -> bool:
+        """Publish a record, if need be without texts; return false if there is no room for it."""
+        if size := self._size(key):
+            self._sizes[key] = size
+        else:
+            self._sizes.pop(key, None)
+            self._names.pop(key, None)
+        for chars in (TEXT_CHARS_MAX, 0):
+            with suppress(rumor.RecordsTooLarge):
+                await self._put(key, self._record(key, chars))
+                return True
+        return False
+
+    async def _put(self, key: str, value: bytes | None) -> None:
+        me = self._gossip.name
+        try:
+            if self._gossip.records(PREFIX + key, owner=me).get(me, {}).get(PREFIX + key) != value:
+                with suppress(rumor.AgentClosed):  # it has left, and its records are gone
+                    await self._gossip.publish(PREFIX + key, value)
+        finally:
+            self._view.refresh(me)
+
+    def _service(self, key: str) -> Service | None:
+        service = self._local.service(key)
+        return service if service and (self.serverless or service.replication == GOSSIP) else None
+
+    def _record(self, key: str, chars: int) -> bytes | None:
+        known = self._local.registrations
+        if key == NODE:
+            states = _states(known[NODE], chars)
+            return Published(None, states).encode() if states else None
+        if (service := self._service(key)) is None:
+            return None
+        bare = _bare(service, terminating=service.terminating)
+        return Published(bare, _states(known[key], chars)).encode()
+
+
+def _bare(service: Service, *, terminating: bool) -> Service:
+    """Defaults take no space; the reader restores the ID and the replication."""
+    return evolve_unchecked(
+        service, id=service.name, checks=(), replication=RAFT, terminating=terminating
+    )
+
+
+def _states(registration: Registration, chars: int) -> tuple[CheckState, ...]:
+    return tuple(
+        evolve_unchecked(
+            state, output=_short(state.output, chars), notes=_short(state.notes, chars)
+        )
+        for state in registration.states.values()
+    )
+
+
+def _short(text: str, chars: int) -> str:
+    return text[:chars].encode(errors="replace").decode()

@@ -1,0 +1,59 @@
+"""The `rumor` records of an agent: one for each instance, and one with the checks of its node."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, Final
+
+import cbor2
+from attrs import frozen
+
+import quorum
+from catalog._registry.services.checks import Status
+from catalog._registry.services.values import CheckState, Service
+from catalog._unchecked import validate
+
+PREFIX: Final = "s/"
+"""The key of an instance's record is this prefix and the service's ID. The prefix alone is the
+key of the node's checks."""
+
+
+@frozen
+class Published:
+    """The value of a record; the service lacks the definitions of checks, which may be secret."""
+
+    service: Service | None = None
+    """`None` for the node."""
+    checks: tuple[CheckState, ...] = ()
+
+    def encode(self) -> bytes:
+        """Return the record. Defaults are left out, so that a usual one fits into a packet."""
+        plain = _form().plain(self)
+        usual = _form().plain(_USUAL)
+        service = plain["service"] and _unusual(plain["service"], usual["service"])
+        checks = [_unusual(one, usual["checks"][0]) for one in plain["checks"]]
+        return cbor2.dumps({"service": service, "checks": checks})
+
+    @staticmethod
+    def decode(data: bytes) -> Published:
+        """Return the value of a record; raise `ValueError` if it is invalid."""
+        try:
+            value: Published = _form().typed(cbor2.loads(data))
+            validate(value)
+        except Exception as error:  # noqa: BLE001 - the bytes come from another machine
+            raise ValueError(f"{error!r:.200}") from None
+        return value
+
+
+_USUAL: Final = Published(Service("?"), (CheckState("?", Status.PASSING),))
+_ALWAYS: Final = {"id", "name", "status"}
+"""The fields that have no fixed default."""
+
+
+def _unusual(fields: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
+    return {name: one for name, one in fields.items() if name in _ALWAYS or one != usual[name]}
+
+
+@cache
+def _form() -> quorum.Form:
+    return quorum.Form(Published)

@@ -1,0 +1,83 @@
+"""The gossip part of the result of each read, and its union with the servers' part."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from catalog._node.gossip_services.view import GossipView
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import Pairs, Services, Tags, has_meta, tags_of
+from catalog._registry.services.values import Instance, NodeCheck, NodeView, View
+from catalog._unchecked import evolve_unchecked
+
+
+def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
+    known = view.by_name.get(name.lower(), {})
+    found = (known[key] for key in sorted(known))
+    return View(0, name, tuple(one for one in found if has_meta(one.node, node_meta)))
+
+
+def _names(view: GossipView, node_meta: Pairs) -> Tags:
+    found = (one for named in view.by_name.values() for one in named.values())
+    services = (one.service for one in found if has_meta(one.node, node_meta))
+    return tags_of((one.name, one.tags) for one in services)
+
+
+def _nodes(
+    view: GossipView, node_meta: Pairs, *, instances: bool, **_order: str
+) -> tuple[NodeView, ...]:
+    found = (one for one in view.nodes() if has_meta(one.node, node_meta))
+    return tuple(one if instances else evolve_unchecked(one, instances=()) for one in found)
+
+
+def _checks(
+    view: GossipView, node_meta: Pairs, status: Status | None, **_order: str
+) -> tuple[NodeCheck, ...]:
+    found = (check for one in _nodes(view, node_meta, instances=True) for check in _checks_of(one))
+    return tuple(check for check in found if status in (None, check.state.status))
+
+
+def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
+    yield from (NodeCheck(view.node, None, state) for state in (view.health, *view.checks) if state)
+    for one in view.instances:
+        yield from (NodeCheck(view.node, one.service, state) for state in one.checks)
+
+
+FINDERS: Final[Mapping[object, Callable[..., Any]]] = {
+    Services.lookup: _lookup,
+    Services.names: _names,
+    Services.nodes: _nodes,
+    Services.node: lambda view, name: next(view.nodes(name), None),
+    Services.checks: _checks,
+}
+"""For each query of the servers, the function with the same arguments for gossip's instances."""
+
+
+def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
+    """Return the union of two results of the same read, or of two values with the same key.
+
+    With `near` the order of the servers' part stays, and gossip's instances on other nodes follow.
+    """
+    if not raft or not gossip:
+        return raft or gossip
+    match raft:
+        case dict():
+            return tags_of((*raft.items(), *gossip.items()))
+        case View() | NodeView():
+            return evolve_unchecked(
+                raft, instances=union(raft.instances, gossip.instances, near=near)
+            )
+        case tuple():
+            found = {_key(one): one for one in raft}
+            found |= {_key(one): union(found.get(_key(one)), one) for one in gossip}
+            keys = sorted(found, key=lambda key: key[0] != near) if near else sorted(found)
+            return tuple(found[key] for key in keys)
+        case _:
+            return gossip  # the agent's own word about an instance or a check is the newer one
+
+
+def _key(value: Instance | NodeView | NodeCheck) -> tuple[str, str]:
+    if isinstance(value, Instance):
+        return value.key
+    return value.node.name, value.state.id if isinstance(value, NodeCheck) else ""

@@ -1,0 +1,245 @@
+"""The gossip instances of all living agents, as this agent knows them.
+
+Each instance is one `rumor` record of its agent, and disappears with that record. One more record
+has the checks of the agent's node.
+
+There is no log, so an index has two parts. Its high bits are the time at which this agent applied
+the last change: they make it grow, also across restarts. Its low bits are a fingerprint of the
+values: they are equal on all agents that know the same, so a reader can wait at any of them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from hashlib import blake2b
+from logging import WARNING
+from time import time_ns
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import trio
+
+import rumor
+from catalog._config.agent import AgentConfig
+from catalog._log import log_event
+from catalog._node.gossip_services.records import PREFIX, Published
+from catalog._node.reconcile import SERVERS, node_of
+from catalog._registry.services.values import ALIVE, GOSSIP, Instance, Node, NodeView
+from catalog._unchecked import evolve_unchecked
+
+if TYPE_CHECKING:
+    from catalog._cluster.members import KnownAgents
+
+
+Topic: TypeAlias = tuple[str, str]
+"""A kind of value and its name; an empty name stands for all values of this kind."""
+
+FINGERPRINTS: Final = 2**18
+"""Two indexes stand for the same values if they differ by a multiple of this number."""
+TICK_NANOSECONDS: Final = 125_000_000
+"""The unit of the time in an index. So indexes stay below 2**53, which JavaScript can count."""
+CATCH_UP_SECONDS: Final = 0.25
+"""The time in which the records of the other agents follow the first contact."""
+VACANT_MAX: Final = 10_000
+"""Services without instances that are still known as gossip services."""
+
+SERVICES: Final = ("services", "")
+EVERYTHING: Final = ("everything", "")
+"""The topic of a `GossipView` whose index rises with each change."""
+
+MEMBERSHIP: Final = (rumor.Joined, rumor.Updated, rumor.Failed, rumor.Left)
+
+
+class GossipView:
+    """The decoded records, with an index for each topic that readers can wait for."""
+
+    def __init__(self, config: AgentConfig, gossip: rumor.Agent, agents: KnownAgents) -> None:
+        self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
+        """The instances by the name of their service in lower case."""
+        self.indexes: dict[Topic, int] = {}
+        """Empty as long as no agent uses gossip replication."""
+        self.serverless = config.serverless
+        self._config = config
+        self._gossip = gossip
+        self._agents = agents
+        self._by_node: dict[str, dict[str, tuple[bytes, Instance | None]]] = {}
+        """The records of each agent; invalid ones have no instance."""
+        self._node_checks: dict[str, bytes] = {}
+        self._members = 0
+        """The fingerprint of the living agents; it is kept only in a cluster without servers."""
+        self._caught_up = False
+        self.restoring: trio.Event | None = None
+        """While the agent publishes the services on its disk: an event for the end of that."""
+        self._vacant: dict[str, None] = {}
+        self._waiting: dict[Topic, dict[trio.CancelScope, None]] = {}
+
+    @property
+    def partial(self) -> bool:
+        """True until an agent that started alone has heard from the others that it knows of."""
+        return self._agents.missed_others and not self._caught_up and not self._config.server
+
+    def index(self, topic: Topic) -> int:
+        """Return the index of a topic, also if it has never had a value."""
+        return self.indexes.get(topic, FINGERPRINTS)
+
+    def check_allowed(self, name: str) -> None:
+        """Raise `ValueError` unless a service of this name may use gossip replication."""
+        if name.lower() == SERVERS:
+            raise ValueError(f"the service {name!r} lists the servers: choose another name")
+        if not self._config.acl.allows_gossip(name):
+            raise ValueError(
+                f"with access control, service {name!r} may use gossip replication only if "
+                f"acl.gossip_services names it on all agents"
+            )
+
+    def nodes(self, only: str | None = None) -> Iterator[NodeView]:
+        """Yield the nodes that have instances; without servers, those of all living agents."""
+        known = self._agents.known
+        names = list(known) if only is None else [only]
+        if only is not None and only not in known:
+            names = [name for name in known if name.lower() == only.lower()]
+        for name in names:
+            records = sorted(self._by_node.get(name, {}).items())
+            found = tuple(one for _, (_, one) in records if one is not None)
+            if found:
+                yield NodeView(found[0].node, ALIVE, 0, 0, found, found[0].node_checks)
+            elif self.serverless and known[name].alive and (node := self._node(name)):
+                yield NodeView(node, ALIVE, 0, 0)
+
+    @contextmanager
+    def until_change(self, topic: Topic) -> Iterator[trio.CancelScope]:
+        """Cancel the block when the index of a topic changes."""
+        waiting = self._waiting.setdefault(topic, {})
+        with trio.CancelScope() as scope:
+            waiting[scope] = None
+            try:
+                yield scope
+            finally:
+                del waiting[scope]
+                if not waiting:
+                    del self._waiting[topic]
+
+    async def run(self) -> None:
+        """Follow the records until cancelled."""
+        self.refresh_all()  # at once, because the first reads may already be waiting
+        async with self._gossip.subscribe() as events, trio.open_nursery() as nursery:
+            nursery.start_soon(self._catch_up)
+            self.refresh_all()
+            async for event in events:
+                if isinstance(event, rumor.RecordChanged):
+                    self.refresh(event.owner)
+                elif isinstance(event, rumor.EventsLost):
+                    self.refresh_all()
+                elif isinstance(event, MEMBERSHIP):
+                    self._refresh_members()
+
+    async def _catch_up(self) -> None:
+        if self.partial:
+            while len(self._agents.known) == 1:
+                await self._agents.wait_change()
+            await trio.sleep(CATCH_UP_SECONDS)
+            self._caught_up = True
+            self.touch({topic: 0 for topic in self._waiting if topic in self.indexes})
+
+    def refresh_all(self) -> None:
+        """Read the records of all agents again."""
+        self._refresh_members()
+        for owner in (*self._by_node, *self._gossip.records(PREFIX)):
+            self.refresh(owner)
+
+    def _refresh_members(self) -> None:
+        if self.serverless:
+            self._agents.read()
+            known = self._agents.known.values()
+            before = self._members
+            self._members = _fingerprint([(one.name, one.address, one.alive) for one in known])
+            self.touch({EVERYTHING: self._members - before})
+
+    def refresh(self, owner: str) -> None:
+        """Read the records of one agent again."""
+        records = dict(self._gossip.records(PREFIX, owner=owner).get(owner, {}))
+        checks = records.pop(PREFIX, b"")
+        has_new_checks = checks != self._node_checks.pop(owner, b"")
+        held = self._by_node.setdefault(owner, {})
+        node = self._node(owner) if records else None
+        for key in {**held, **records}:
+            data, old = held.get(key, (None, None))
+            if key not in records:
+                del held[key]
+                self._replace(old, None)
+            elif data != records[key] or has_new_checks or (old is not None and old.node != node):
+                new = None if node is None else self._decode(node, key, records[key], checks)
+                held[key] = records[key], self._replace(old, new)
+        if held:
+            self._node_checks[owner] = checks
+        else:
+            del self._by_node[owner]
+
+    def _node(self, name: str) -> Node | None:
+        self._agents.read()
+        try:
+            return node_of(self._agents.known[name])
+        except (KeyError, TypeError, ValueError):
+            return None  # its metadata is not that of an agent
+
+    def _decode(self, node: Node, key: str, data: bytes, checks: bytes) -> Instance | None:
+        try:
+            node_checks = Published.decode(checks).checks if checks else ()
+            one = Published.decode(data)
+            if one.service is None:
+                raise ValueError("it has no service")  # noqa: TRY301 - it is logged like the others
+            self.check_allowed(one.service.name)
+        except ValueError as error:
+            text = "ignoring the record %(key)r of agent %(member)r: %(error)s"
+            log_event(WARNING, "record_ignored", text, key=key, member=node.name, error=str(error))
+            return None
+        service = evolve_unchecked(one.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
+        return Instance(node, service, ALIVE, one.checks, 0, 0, node_checks)
+
+    def _replace(self, old: Instance | None, new: Instance | None) -> Instance | None:
+        """Store an instance in place of another one; return it with its indexes."""
+        names = [one.service.name.lower() for one in (old, new) if one is not None]
+        if not names:
+            return None
+        changes: Counter[Topic] = Counter()
+        for one, sign in ((old, -1), (new, 1)):
+            if one is not None:
+                service = evolve_unchecked(one.service, create_index=0, modify_index=0)
+                definition = sign * _fingerprint(one.node, service)
+                whole = sign * _fingerprint(one.node, service, one.checks, one.node_checks)
+                changes.update({("service", service.name.lower()): whole, EVERYTHING: whole})
+                changes[SERVICES] += definition
+        if not changes[SERVICES]:
+            del changes[SERVICES]
+        self.touch(changes)
+        index = self.indexes["service", names[-1]]
+        if old is not None:
+            del self.by_name[names[0]][old.key]
+        if new is not None:
+            created = index if old is None else old.create_index
+            service = evolve_unchecked(new.service, create_index=created, modify_index=index)
+            new = evolve_unchecked(new, service=service, create_index=created, modify_index=index)
+            self.by_name.setdefault(names[-1], {})[new.key] = new
+            self._vacant.pop(names[-1], None)
+        if not self.by_name[names[0]]:
+            self._vacant[names[0]] = None
+        if len(self._vacant) > VACANT_MAX:
+            oldest = next(iter(self._vacant))
+            del self._vacant[oldest], self.by_name[oldest], self.indexes["service", oldest]
+        return new
+
+    def touch(self, changes: Mapping[Topic, int]) -> None:
+        """Raise the indexes of topics, add to their fingerprints, and wake their readers."""
+        now = time_ns() // TICK_NANOSECONDS
+        for topic, change in changes.items():
+            ticks, fingerprint = divmod(self.index(topic), FINGERPRINTS)
+            fingerprint = (fingerprint + change) % FINGERPRINTS
+            self.indexes[topic] = max(ticks + 1, now) * FINGERPRINTS + fingerprint
+            for scope in self._waiting.get(topic, ()):
+                scope.cancel()
+
+
+def _fingerprint(*values: object) -> int:
+    """Return a number that is the same on all agents for equal values."""
+    return int.from_bytes(blake2b(ascii(values).encode(), digest_size=8).digest())

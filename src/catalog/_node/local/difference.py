@@ -1,0 +1,77 @@
+"""Finds the registrations in which the catalog differs from an agent, as Consul's agents do.
+
+Writing those again repairs every loss: a write that never arrived, a mistake of an operator, a
+catalog that was restored from an old backup.
+
+Two things belong to others. The tags of a service with `enable_tag_override` may be changed in the
+catalog, until the service is registered again. On a server's node, the leader registers the service
+`consul` (`catalog._node.reconcile`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from attrs import frozen
+
+from catalog._members import Role
+from catalog._node.local.registrations import NODE, LocalState, Registration
+from catalog._node.reconcile import SERVERS
+from catalog._registry.services.values import CheckState, NodeView, Service
+from catalog._unchecked import evolve_unchecked
+
+
+@frozen
+class Stored:
+    """A service with its checks, or the node with its own, as the catalog has it."""
+
+    service: Service | None
+    """`None` for the node."""
+    checks: Iterable[CheckState]
+
+
+def stored_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
+    """Return the catalog's registrations of a node by their keys."""
+    if view is None:
+        return {}
+    stored = {NODE: Stored(None, view.checks)}
+    for one in view.instances:
+        if one.service.id != SERVERS or role is not Role.SERVER:
+            stored[one.service.id] = Stored(one.service, one.checks)
+    return stored
+
+
+def difference(
+    local: LocalState, stored: Mapping[str, Stored], *, outputs: bool = True
+) -> list[str]:
+    """Return the sorted keys of the registrations that the catalog lacks, or should not have so.
+
+    Args:
+        local: the agent's registrations.
+        stored: those of the catalog.
+        outputs: false to ignore checks of which only the output differs, except for the first
+            output, which explains why the service is not healthy yet. Outputs change often and
+            matter little.
+
+    """
+    return [
+        key
+        for key in sorted(local.registrations.keys() | stored.keys())
+        if _differs(local.in_raft(key), stored.get(key), outputs=outputs)
+    ]
+
+
+def _differs(ours: Registration | None, theirs: Stored | None, *, outputs: bool) -> bool:
+    if ours is None or theirs is None:
+        return ours is not None or theirs is not None
+    service = ours.service and ours.service.without_credentials()
+    if service and theirs.service and service.enable_tag_override and not ours.retagged:
+        service = evolve_unchecked(service, tags=theirs.service.tags)
+    states, known = ours.states, {state.id: state for state in theirs.checks}
+    if service != theirs.service or states.keys() != known.keys():
+        return True
+    for check_id, before in known.items():
+        output = states[check_id].output if outputs or not before.output else before.output
+        if before != evolve_unchecked(states[check_id], output=output):
+            return True
+    return False

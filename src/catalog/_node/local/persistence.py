@@ -1,0 +1,208 @@
+"""The files in which an agent keeps its registrations and the results of its checks.
+
+    data_dir/registrations    replaced, and synced to the disk, before the catalog is changed
+    data_dir/checks           replaced every few seconds if there are new results
+
+So services that were registered are there again after a crash, and services that were deregistered
+are not. Both files hold what other processes registered. The agent's own process registers its
+services again by itself, among them those of its configuration file.
+
+A restart does not change the status of checks: the last result counts until its TTL is over, or
+until the next probe. Results older than `RESULT_SECONDS` are ignored, except those with a TTL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cache
+from hashlib import blake2b
+from logging import DEBUG, WARNING
+from math import inf
+from pathlib import Path
+from time import time
+from typing import Final, TypeVar
+
+import cbor2
+from attrs import field, frozen
+
+import quorum
+from catalog._config.agent import AgentConfig
+from catalog._config.saved_files import read_saved
+from catalog._log import log_event
+from catalog._registry.services.checks import Check, Status
+from catalog._registry.services.values import Service
+from catalog.errors import ProtocolError, StartError
+from quorumkit._durable_files import write_durably
+from quorumkit._versions import check_header
+
+T = TypeVar("T")
+
+REGISTRATIONS: Final = "registrations"
+RESULTS: Final = "checks"
+MAGIC: Final = b"catalog registrations 2\n"
+DIGEST_BYTES: Final = 16
+SAVE_SECONDS: Final = 5.0
+"""Time between two writes of check results; after a crash they may be this much older."""
+RESULT_SECONDS: Final = 60.0
+"""The longest downtime of an agent after which its probe results still count."""
+
+
+@frozen
+class SavedCheck:
+    """A check that was registered separately."""
+
+    check: Check
+    service_id: str
+    """Empty for the node."""
+
+
+@frozen
+class SavedRegistrations:
+    """The registrations that survive a restart."""
+
+    node: str
+    services: tuple[Service, ...] = ()
+    checks: tuple[SavedCheck, ...] = ()
+    maintenance: Mapping[str, str] = field(factory=dict, hash=False)
+    """Reasons by service ID; the node has the empty ID."""
+    owners: Mapping[str, str] = field(factory=dict, hash=False)
+    """See `Claim.owner`; by service ID."""
+    others: tuple[str, ...] = ()
+    """IDs of the services that the agent's own process registers again by itself."""
+    tokens: Mapping[str, str] = field(factory=dict, repr=False, hash=False)
+    """See `Registration.token`; by service ID."""
+    accepted: tuple[str, ...] = ()
+    """The IDs of the services with a token that are `Registration.accepted`."""
+    drained: tuple[str, ...] = ()
+    """The IDs of the services that an operator has drained."""
+    vacated: Mapping[str, str] = field(factory=dict, hash=False)
+    """See `Registration.vacated`; the reasons by service ID."""
+
+
+@frozen
+class CheckResult:
+    """The last result of a check."""
+
+    kind: str
+    status: Status
+    output: str
+    remaining: float
+    """Seconds until the TTL ends; `inf` if none is running."""
+
+
+@frozen
+class Results:
+    """The results of all checks at one time."""
+
+    saved: float
+    """Seconds since the epoch."""
+    checks: tuple[tuple[str, CheckResult], ...]
+    """The results by check ID."""
+
+
+class RegistrationFiles:
+    """The files of one agent."""
+
+    def __init__(self, directory: Path, saved: SavedRegistrations) -> None:
+        self.saved = saved
+        """The content of the registrations file."""
+        self.path = directory / REGISTRATIONS
+        self._results = directory / RESULTS
+
+    def save(self, saved: SavedRegistrations) -> None:
+        """Replace the registrations; return when they are on the disk.
+
+        Raises:
+            OSError: the file is unchanged.
+
+        """
+        if saved == self.saved:
+            return
+        body = _sealed(_encoded(saved))
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        write_durably(self.path, body, mode=0o600)
+        self.saved = saved
+
+    def save_results(self, results: Mapping[str, CheckResult] | None) -> None:
+        """Replace the results of checks, without a sync; `None`: they are the same as before.
+
+        A failure is only logged.
+        """
+        path = self._results
+        try:
+            if results is None:
+                path.touch()  # the agent still runs
+                return
+            path.parent.mkdir(parents=True, exist_ok=True)
+            temporary = path.with_suffix(".new")
+            temporary.write_bytes(_sealed(_encoded(Results(time(), tuple(results.items())))))
+            temporary.replace(path)
+        except OSError as error:
+            text = "the results of checks cannot be saved: %(error)s"
+            log_event(WARNING, "checks_not_saved", text, error=str(error))
+
+    def load_results(self) -> dict[str, CheckResult]:
+        """Return the results that still count; none if the file is missing or damaged."""
+        try:
+            results = _unsealed(self._results.read_bytes(), Results)
+            stopped = time() - self._results.stat().st_mtime
+        except (OSError, ProtocolError) as error:
+            text = "there are no results of checks from before: %(error)s"
+            log_event(DEBUG, "checks_not_loaded", text, error=str(error))
+            return {}
+        age = time() - results.saved - SAVE_SECONDS
+        return {
+            check_id: one
+            for check_id, one in results.checks
+            if (stopped < RESULT_SECONDS if one.remaining == inf else age < one.remaining)
+        }
+
+
+def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
+    """Return an agent's files; `None` if it has no data directory.
+
+    Raises:
+        StartError: the registrations are damaged, cannot be read, or belong to another agent.
+
+    """
+    if config.data_dir is None:
+        return None
+    path = config.data_dir / REGISTRATIONS
+    remedy = (
+        "another version may have written it: restore the file, or delete it and register this "
+        "node's services again"
+    )
+
+    def parse(data: bytes) -> SavedRegistrations:
+        check_header(data, MAGIC, file=path, error=StartError)
+        return _unsealed(data, SavedRegistrations)
+
+    saved = read_saved(path, parse, remedy) or SavedRegistrations(config.name)
+    if saved.node != config.name:
+        raise StartError(
+            f"{path} belongs to agent {saved.node!r}, not to {config.name!r}: give each "
+            f"agent its own data_dir"
+        )
+    return RegistrationFiles(config.data_dir, saved)
+
+
+def _sealed(body: bytes) -> bytes:
+    return MAGIC + blake2b(body, digest_size=DIGEST_BYTES).digest() + body
+
+
+def _unsealed(data: bytes, kind: type[T]) -> T:
+    body = data[len(MAGIC) + DIGEST_BYTES :]
+    if data != _sealed(body):
+        raise ProtocolError("the checksum is wrong")
+    try:
+        value: T = _form_of(kind).typed(cbor2.loads(body))
+    except Exception as error:
+        raise ProtocolError(f"its content cannot be read: {error!r:.200}") from error
+    return value
+
+
+def _encoded(value: object) -> bytes:
+    return cbor2.dumps(_form_of(type(value)).plain(value))
+
+
+_form_of: Callable[[type], quorum.Form] = cache(quorum.Form)

@@ -1,0 +1,258 @@
+"""The probes of health checks: what each kind of check does, and how it judges the answer.
+
+The caller limits the time. A probe that is cancelled leaves no connection and no process behind.
+Each probe opens a connection of its own, because a check must notice when a service accepts no new
+ones.
+
+HTTP and gRPC checks need `httpx` (`pip install quorumkit[checks]`). Without it they are critical,
+and their output says so.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from http.cookiejar import DefaultCookiePolicy
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import trio
+
+from catalog._registry.services.checks import (
+    GrpcCheck,
+    HttpCheck,
+    Probe,
+    ScriptCheck,
+    Status,
+    TcpCheck,
+    UdpCheck,
+)
+from catalog._registry.services.credentials import public_url
+from catalog.errors import ConfigError
+from catalog.limits import OUTPUT_CHARS_MAX
+from quorumkit._addresses import parse_address
+from quorumkit._errors import first_error
+from quorumkit._system import IS_WINDOWS, describe_errno, end_process_group
+
+if TYPE_CHECKING:
+    import httpx
+
+Result: TypeAlias = tuple[Status, str]
+
+CAUSES_MAX = 8
+"""The number of chained exceptions that are searched for the system's reason."""
+TOO_MANY_REQUESTS: Final = 429
+"""The one status that is a warning, as in Consul: the service runs, but is overloaded."""
+REDIRECTS_MAX: Final = 10
+SILENCE_SECONDS: Final = 1.0
+"""The time to wait for an answer to a datagram. A missing answer is not an error."""
+SERVING: Final = 1
+"""The status `SERVING` of gRPC's health protocol."""
+
+
+class Clients:
+    """HTTP clients by their settings, made when they are first needed.
+
+    They share nothing but TLS settings between probes: neither connections nor cookies.
+    """
+
+    def __init__(self) -> None:
+        self._clients: dict[tuple[bool, bool], httpx.AsyncClient] = {}
+
+    def get(self, *, verify: bool, http2: bool = False) -> httpx.AsyncClient:
+        """Return a client; raise `ImportError` if httpx or its HTTP/2 part is not installed."""
+        import httpx  # noqa: PLC0415 - an extra
+
+        if (verify, http2) not in self._clients:
+            client = self._clients[verify, http2] = httpx.AsyncClient(
+                trust_env=False,  # the environment's proxies are not for local services
+                max_redirects=REDIRECTS_MAX,
+                timeout=None,  # noqa: S113 - the caller limits the time
+                limits=httpx.Limits(max_connections=None, max_keepalive_connections=0),
+                verify=verify,
+                http1=not http2,
+                http2=http2,
+            )
+            client.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=()))
+        return self._clients[verify, http2]
+
+    @asynccontextmanager
+    async def closing(self) -> AsyncIterator[None]:
+        """Close all clients at the end of the block."""
+        try:
+            yield
+        finally:
+            with trio.move_on_after(1.0, shield=True):
+                for client in self._clients.values():
+                    await client.aclose()
+
+
+async def get(check: HttpCheck, clients: Clients) -> Result:
+    """Make a request: 2xx passes, 429 warns, anything else is critical."""
+    what = f"{check.method} {public_url(check.url)}"
+    try:
+        import httpx  # noqa: PLC0415 - an extra
+
+        client = clients.get(verify=not check.tls_skip_verify)
+    except ImportError:
+        await trio.lowlevel.checkpoint()
+        return Status.CRITICAL, "HTTP checks need httpx: pip install 'quorumkit[checks]'"
+    try:
+        async with client.stream(
+            check.method,
+            check.url,
+            headers=dict(check.headers),
+            content=check.body or None,
+            follow_redirects=check.follow_redirects,
+            extensions={"sni_hostname": check.tls_server_name or None},
+        ) as response:
+            body = await _beginning(response)
+    except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
+        return Status.CRITICAL, f"{what}: {_reason(error)}"
+    code = response.status_code
+    text = body.decode(errors="replace")
+    output = f"{what}: {code} {response.reason_phrase}: {text}"
+    if code == TOO_MANY_REQUESTS:
+        return Status.WARNING, output
+    return (Status.PASSING if 200 <= code < 300 else Status.CRITICAL), output
+
+
+async def _beginning(response: Any) -> bytes:
+    """Return the beginning of a response, as much as the output of a check may have."""
+    data = bytearray()
+    with trio.CancelScope() as scope:
+        async for chunk in response.aiter_bytes():
+            data += chunk
+            if len(data) >= OUTPUT_CHARS_MAX:
+                scope.cancel()  # unlike `break`, this ends all of httpx's generators in order
+    return bytes(data[:OUTPUT_CHARS_MAX])
+
+
+async def grpc(check: GrpcCheck, clients: Clients) -> Result:
+    """Make a request of gRPC's health protocol: SERVING passes, anything else is critical."""
+    address, _, service = check.address.partition("/")
+    what = f"gRPC check {check.address}"
+    try:
+        import httpx  # noqa: PLC0415 - an extra
+
+        client = clients.get(verify=not check.tls_skip_verify, http2=True)
+    except ImportError:
+        await trio.lowlevel.checkpoint()
+        return Status.CRITICAL, "gRPC checks need httpx and h2: pip install 'quorumkit[checks]'"
+    name = service.encode()[:127]
+    message = b"\x0a" + bytes([len(name)]) + name if name else b""
+    try:
+        async with client.stream(
+            "POST",
+            f"{'https' if check.tls else 'http'}://{address}/grpc.health.v1.Health/Check",
+            headers={"content-type": "application/grpc", "te": "trailers"},
+            content=b"\0" + len(message).to_bytes(4, "big") + message,
+            extensions={"sni_hostname": check.tls_server_name or None},
+        ) as response:
+            body = await _beginning(response)
+    except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
+        return Status.CRITICAL, f"{what}: {_reason(error)}"
+    # The message is a flag, its length in four bytes, and field 1 (a varint): the status.
+    if response.status_code == 200 and len(body) >= 7 and body[0] == 0 and body[5] == 0x08:
+        state = body[6]
+        return (Status.PASSING if state == SERVING else Status.CRITICAL), f"{what}: state {state}"
+    said = response.headers.get("grpc-message") or response.headers.get("grpc-status")
+    return Status.CRITICAL, f"{what}: no state; {said or f'HTTP {response.status_code}'}"
+
+
+async def connect(address: str) -> Result:
+    """Open a connection, and close it."""
+    try:
+        host, port = parse_address(address)
+        stream = await trio.open_tcp_stream(host, port)
+    except (ConfigError, OSError, UnicodeError) as error:
+        return Status.CRITICAL, f"connect to {address}: {_reason(error)}"
+    await trio.aclose_forcefully(stream)
+    return Status.PASSING, f"connect to {address}: success"
+
+
+def _reason(error: BaseException) -> str:
+    """Return an error's text, and the system's reason if a connection failed."""
+    text = str(error) or type(error).__name__
+    for _ in range(CAUSES_MAX):
+        if isinstance(error, ConnectionError) and error.errno:
+            return f"{text} ({describe_errno(error.errno)})"
+        error = first_error(error.__cause__ or error.__context__ or error)
+    return text
+
+
+async def datagram(address: str, seconds: float) -> Result:
+    """Send an empty datagram: critical if the host answers that the port is closed."""
+    try:
+        host, port = parse_address(address)
+        found = await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_DGRAM)
+        family, kind, protocol, _, where = found[0]
+        with trio.socket.socket(family, kind, protocol) as socket:
+            await socket.connect(where)
+            await socket.send(b"")
+            with trio.move_on_after(min(SILENCE_SECONDS, seconds)):
+                await socket.recv(1)
+    except (ConfigError, OSError, UnicodeError) as error:
+        return Status.CRITICAL, f"datagram to {address}: {error}"
+    return Status.PASSING, f"datagram to {address}: success"
+
+
+async def script(args: tuple[str, ...]) -> Result:
+    """Run a program: exit code 0 passes, 1 warns, any other is critical.
+
+    The result is there when the program itself ends. Processes that it started in the background
+    go on, also if they still have its output open.
+    """
+    if IS_WINDOWS:
+        return Status.CRITICAL, "script checks do not run on Windows: use an HTTP or a TTL check"
+    try:
+        process = await trio.lowlevel.open_process(
+            list(args),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+    except (OSError, ValueError) as error:
+        return Status.CRITICAL, f"cannot run {args[0]}: {error}"
+    stdout: Any = process.stdout
+    output = bytearray()
+    code: int | None = None
+    try:
+        async with stdout:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_read, stdout, output)
+                code = await process.wait()
+                nursery.cancel_scope.cancel()
+            _read_rest(stdout.fileno(), output)
+    finally:
+        if code is None:
+            end_process_group(process.pid, force=True)
+            with trio.CancelScope(shield=True):
+                await process.wait()
+    status = {0: Status.PASSING, 1: Status.WARNING}.get(code, Status.CRITICAL)
+    return status, output.decode(errors="replace")
+
+
+async def _read(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
+    """Append the beginning of a stream to `output`, and read the rest of it."""
+    async for chunk in stream:
+        output += chunk[: OUTPUT_CHARS_MAX - len(output)]
+
+
+def _read_rest(descriptor: int, output: bytearray) -> None:
+    """Append what a program wrote just before it ended, without waiting for more."""
+    with suppress(BlockingIOError):
+        while len(output) < OUTPUT_CHARS_MAX and (chunk := os.read(descriptor, OUTPUT_CHARS_MAX)):
+            output += chunk[: OUTPUT_CHARS_MAX - len(output)]
+
+
+PROBES: Final[Mapping[type[Probe], Callable[[Any, Clients], Awaitable[Result]]]] = {
+    HttpCheck: get,
+    TcpCheck: lambda check, _: connect(check.address),
+    UdpCheck: lambda check, _: datagram(check.address, check.timeout / 2),
+    GrpcCheck: grpc,
+    ScriptCheck: lambda check, _: script(check.args),
+}
+"""The function that runs each type of check."""

@@ -1,0 +1,457 @@
+"""The methods by which programs register services and checks with their agent.
+
+Each change goes to `LocalState`, then to the agent's disk, and then to the catalog
+(`catalog._node.local.anti_entropy`). The methods return the index at which the catalog has it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from logging import ERROR, INFO, WARNING
+from math import inf
+from random import Random
+from typing import Final
+
+import trio
+from attrs import evolve
+
+from catalog._callers import READ, WRITE, Caller, Need, needs
+from catalog._cluster.membership import Membership
+from catalog._log import log_event
+from catalog._node.gossip_services.publisher import RecordPublisher
+from catalog._node.gossip_services.view import GossipView
+from catalog._node.local.anti_entropy import REFUSALS, AntiEntropy
+from catalog._node.local.checks import CheckRunner
+from catalog._node.local.owners import Owners
+from catalog._node.local.persistence import open_registration_files
+from catalog._node.local.registrations import NODE, Claim, LocalCheck, LocalState, Registration
+from catalog._node.local.saver import Saver
+from catalog._node.local.sync_interval import SyncInterval
+from catalog._node.local.writer import NodeWriter
+from catalog._node.reconcile import RESTORED, node_of
+from catalog._port.offers import offered
+from catalog._registry.calls import Reply
+from catalog._registry.services.checks import Check, Status, TtlCheck
+from catalog._registry.services.limits import is_host_name
+from catalog._registry.services.part import need_to_change
+from catalog._registry.services.values import NodeView, Service
+from catalog._servers.options import ReadOptions
+from catalog._servers.servers import Servers
+from catalog._statistics import Gauge
+from catalog.errors import CatalogError, NoLeader, NoServers, NotRegistered, PermissionDenied
+from catalog.limits import clip
+from quorumkit._cluster_ids import succeeds
+
+RESUME_SECONDS: Final = 60.0
+"""The time after its start in which an agent uses check results from before the restart."""
+
+
+class Registrar:
+    """The services and checks that are registered with this agent."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        servers: Callable[[], Servers],
+        view: GossipView,
+        read_node: Callable[[str, str, ReadOptions], Awaitable[Reply[NodeView | None]]],
+        random: Random,
+    ) -> None:
+        """`servers` has the agent's token. `read_node` takes a token and the name of a node."""
+        config, agents = membership.config, membership.agents
+        self._config, self._agents, self._gossip = config, agents, membership.gossip
+        self._read_node, self._random, self._started = read_node, random, trio.current_time()
+        local = self.local = LocalState(node_of(agents.me), lambda key: self._publisher.note(key))  # noqa: PLW0108 - it does not exist yet
+        self._publisher = RecordPublisher(
+            local,
+            membership.gossip,
+            view,
+            bytes_max=config.gossip_services_bytes_max,
+            serverless=config.serverless,
+        )
+        files = open_registration_files(config)
+        self._disk, self._writer = Saver(local, files), NodeWriter(local, servers)
+        living = lambda: sum(one.alive for one in agents.present.values())
+        returning = None if files is None else files.saved.others
+        self.anti_entropy = AntiEntropy(
+            local,
+            self._writer,
+            SyncInterval(config.sync_interval, random, living),
+            may_return=lambda key: returning is None or key in returning,
+            accepted=self._disk.note_change,
+        )
+        self._owners = Owners(
+            local,
+            self._writer,
+            inherited=() if files is None else files.saved.owners,
+            changed=self._publish_later,
+            deadlines_changed=self._deadlines_changed,
+        )
+        self._next_expiry, self._checks_wakeup = trio.CancelScope(), trio.Event()
+        self._service_wakeups: dict[str, trio.Event] = {}
+        """Set when the service of this ID changes."""
+        if files is not None:
+            local.restore(files.saved, files.load_results(), now=self._started)
+        if config.maintenance is not None:
+            local.maintain(NODE, config.maintenance)
+            self._disk.note_change()
+
+    # Permissions. An unknown ID needs none, because its call fails anyway.
+
+    def _needs_to_register(self, service: Service) -> list[Need]:
+        before = self.local.service(service.id) or service
+        return [Need("service", WRITE, one) for one in dict.fromkeys((service.name, before.name))]
+
+    def _needs_to_change(self, service_id: str) -> list[Need]:
+        return self._needs_on(service_id, remove=False)
+
+    def _needs_to_remove(self, service_id: str) -> list[Need]:
+        return self._needs_on(service_id, remove=True)
+
+    def _needs_of_check(self, check_id: str) -> list[Need]:
+        owner = self.local.owner(check_id)
+        is_known = check_id in self.local.registrations[owner].states
+        return self._needs_to_change(owner) if is_known else []
+
+    def _needs_to_read(self, service_id: str) -> list[Need]:
+        service = self.local.service(service_id)
+        return [] if service is None else [Need("service", READ, service.name)]
+
+    def _needs_on(self, key: str, *, remove: bool) -> list[Need]:
+        if (known := self.local.registrations.get(key)) is None:
+            return []
+        name = known.service.name if known.service else NODE
+        return [need_to_change(self._config.name, name, remove=remove)]
+
+    # Services.
+
+    @offered()
+    @needs(_needs_to_register)
+    async def register(
+        self, caller: Caller, service: Service, *, keep: bool = True, owner: str = ""
+    ) -> int:
+        """Register a service; if the catalog refuses it, the previous one stays. See `Claim`."""
+        local, service = self.local, self._publisher.admit(service)
+        claim, key = Claim(service, keep, owner, caller.token), service.id
+        before = local.registrations.get(key) or Registration()
+        if owner and owner < before.owner and self._owners.may_be_held(before):
+            before.claims[owner] = claim
+            if before.vacated is None:
+                return self.anti_entropy.index
+        if (known := before.service) is not None:
+            before = evolve(before)  # a copy, to undo a refusal
+        elif not is_host_name(service.name):
+            text = (
+                "DNS cannot find service %(service)r: names there have letters, digits, '-' and "
+                "'_' only"
+            )
+            log_event(WARNING, "not_in_dns", text, service=service.name)
+        self._owners.define(claim)
+        defined = local.service(key)
+        displaced = self._owners.displace_others(claim, None if before.vacated else known)
+        try:
+            with self._writer.registering(key):
+                return await self._publish(key)
+        except REFUSALS:
+            for other in displaced & local.registrations.keys():
+                self._owners.vacate(other, None)
+            if local.service(key) == defined:
+                local.registrations[key].claims.pop(owner, None)
+                local.put_back(key, before, now=trio.current_time())
+                self._publish_later(key)
+                await self._disk.save()
+            raise
+
+    @offered(repeatable=False)
+    @needs(_needs_to_change)
+    async def hold(self, _caller: Caller, service_id: str, owner: str) -> None:
+        """Show that an owner of a service is alive. This lasts until its caller is gone.
+
+        The owner then gives way to the others, and does not keep the service when they deregister
+        it. If it was the last one, the service is critical until it is registered again.
+        """
+        await self._owners.hold(service_id, owner)
+
+    @offered()
+    @needs(_needs_to_remove)
+    async def deregister(self, caller: Caller, service_id: str, *, owner: str = "") -> int:
+        """Deregister a service, unless the call is that of one owner and another one is left."""
+        if owner:
+            await self._owners.wait_reconnected(service_id)
+        self._writer.note(service_id, caller.token)
+        known = self.local.registrations.get(service_id)
+        if known is not None and owner:
+            self._owners.end_claim(service_id, owner)
+        if known is None or not owner or self._owners.was_last(known, owner):
+            # An owner that still runs registers it again, which must not end its draining.
+            self.local.deregister(service_id, may_return=bool(owner or (known and known.claims)))
+        return await self._publish(service_id)
+
+    @offered(to_anyone=True)
+    async def withdraw(self, caller: Caller, service_id: str, owner: str) -> int:
+        """Let an owner deregister with the token of its registration, even if that has ended."""
+        known = self.local.registrations.get(service_id)
+        if known is None or not known.is_from(owner, caller.token):
+            raise PermissionDenied("this owner has not registered that service with this token")
+        text = "the owner of service %(service)r withdraws it with a denied token"
+        log_event(INFO, "service_withdrawn", text, service=service_id)
+        return await self.deregister(Caller(), service_id, owner=owner)
+
+    @offered()
+    @needs(_needs_to_change)
+    async def drain(self, caller: Caller, service_id: str, *, terminating: bool = True) -> int:
+        """Start or stop draining a service: it serves its present clients and gets no new ones."""
+        self._writer.note(service_id, caller.token)
+        self.local.drain(service_id, terminating=terminating)
+        return await self._publish(service_id)
+
+    @offered()
+    @needs(_needs_to_change)
+    async def maintain(
+        self, caller: Caller, service_id: str = NODE, *, enable: bool = True, reason: str = ""
+    ) -> int:
+        """Start or end the maintenance of a service, or of the whole node."""
+        self._writer.note(service_id, caller.token)
+        self.local.maintain(service_id, clip(_valid(reason)) if enable else None)
+        return await self._publish(service_id)
+
+    @offered()
+    @needs()
+    async def services(self, _caller: Caller) -> tuple[Service, ...]:
+        """Return all services, sorted by ID."""
+        return tuple(service for _, service in sorted(self.local.services.items()))
+
+    @offered()
+    @needs(_needs_to_read)
+    async def service(
+        self, _caller: Caller, service_id: str, unlike: Service | None = None, wait: float = 10.0
+    ) -> Service | None:
+        """Return a service. While it equals `unlike`, wait up to `wait` seconds for a change."""
+        with trio.move_on_after(wait):
+            while (one := self.local.service(service_id)) is not None:
+                if unlike not in (one, one.without_credentials()):
+                    break
+                await self._service_wakeups.setdefault(service_id, trio.Event()).wait()
+        return self.local.service(service_id)
+
+    # Checks.
+
+    @offered()
+    @needs(_needs_to_change)
+    async def register_check(self, caller: Caller, check: Check, service_id: str = NODE) -> int:
+        """Register a check of a service, or of the node. It must have an ID."""
+        self._writer.note(service_id, caller.token)
+        self.local.register_check(check, service_id, now=trio.current_time())
+        try:
+            return await self._publish(service_id)
+        except REFUSALS:
+            self._publish_later(self.local.deregister_check(check.id))
+            raise
+
+    @offered()
+    @needs(_needs_of_check)
+    async def deregister_check(self, _caller: Caller, check_id: str) -> int:
+        """Deregister a check, or end the maintenance with this ID."""
+        return await self._publish(self.local.deregister_check(check_id))
+
+    @offered()
+    @needs()
+    async def checks(self, _caller: Caller) -> tuple[LocalCheck, ...]:
+        """Return all checks, sorted by ID."""
+        return self.local.entries()
+
+    @offered()
+    @needs(_needs_of_check)
+    async def report(
+        self, caller: Caller, check_id: str, status: Status = Status.PASSING, output: str = ""
+    ) -> None:
+        """Report a status to one TTL check; raise `NotRegistered` if it does not exist."""
+        if not isinstance(self.local.run(check_id).check, TtlCheck):
+            raise NotRegistered(f"check {check_id!r} is not a TTL check")
+        self._writer.note(self.local.owner(check_id), caller.token)
+        self.take_result(check_id, status, _valid(output))
+
+    @offered()
+    @needs(_needs_to_change)
+    async def heartbeat(
+        self, caller: Caller, service_id: str, status: Status = Status.PASSING, output: str = ""
+    ) -> None:
+        """Report a status to all TTL checks of a service; raise `NotRegistered` if it has none."""
+        checks = self.local.ttl_checks(service_id)
+        if not checks:
+            raise NotRegistered(
+                f"service {service_id!r} has no TTL check that could take a heartbeat"
+            )
+        self._writer.note(service_id, caller.token)
+        known = self.local.registrations[service_id]
+        if known.vacated and known.claims:  # it runs, so it shares its port, as behind a proxy
+            self._owners.vacate(service_id, None)
+        for check_id in checks:
+            self.take_result(check_id, status, _valid(output))
+
+    def take_result(self, check_id: str, status: Status, output: str) -> None:
+        """Take the result of a check. Only a new status is written to the catalog at once."""
+        if not isinstance(status, Status):
+            raise TypeError(f"the status must be a member of catalog.Status, not {status!r}")
+        if self.local.report(check_id, status, output, now=trio.current_time()):
+            self._log_status(check_id)
+            self.anti_entropy.write_soon()
+            self._deadlines_changed()
+        elif self.local.run(check_id).has_new_reason(now=trio.current_time()):
+            self._log_status(check_id)
+
+    async def wait_checks(self) -> list[str]:
+        """Return the IDs of checks to run, or to stop, that changed since the last call."""
+        while not self.local.redefined:
+            await self._checks_wakeup.wait()
+        found = list(self.local.redefined)
+        self.local.redefined.clear()
+        return found
+
+    async def look(self, node: str, check_id: str, options: ReadOptions) -> Reply[NodeView | None]:
+        """Read a node (empty: this one) for an alias check, with the token of its service."""
+        token = self.local.registrations[self.local.owner(check_id)].token
+        return await self._read_node(token, node or self._config.name, options)
+
+    def _log_status(self, check_id: str) -> None:
+        """Log the new status of a check with the output that explains it."""
+        check = self.local.run(check_id)
+        status, output = check.state.status, check.state.output
+        check.logged = output, trio.current_time()
+        log_event(
+            INFO if status is Status.PASSING else WARNING,
+            "check_changed",
+            "%(subject)s is %(status)s: check %(check)r: %(output)s",
+            subject=self.local.owner(check_id) or f"node {self._config.name}",
+            status=status.value,
+            check=check_id,
+            output=" ".join(output[:1000].split()),
+        )
+
+    # The agent's own work.
+
+    async def run(self) -> None:
+        """Run the checks, and keep the catalog in agreement with the registrations."""
+        checks = CheckRunner(self, random=self._random, scripts=self._config.enable_script_checks)
+        tasks = [self._disk.run, self._run_expiry, self._owners.forget_missing, checks.run]
+        tasks += [self._publisher.run, self._follow_servers, self._follow_restores]
+        async with trio.open_nursery() as nursery:
+            for task in tasks:
+                nursery.start_soon(task)
+            if not self._config.serverless:
+                await self.anti_entropy.run()
+
+    async def leave(self) -> None:
+        """Remove this node's services from the catalog; they stay on the agent's disk."""
+        self._disk.files = None
+        for service_id in self.local.services:
+            self.local.deregister(service_id)
+        try:
+            if not self._config.serverless:
+                await self.anti_entropy.write(NODE)
+        except CatalogError as error:
+            text = "%(node)s leaves with services registered: %(error)s"
+            log_event(WARNING, "services_left", text, node=self._config.name, error=str(error))
+
+    def gauges(self) -> Iterator[Gauge]:
+        """Count the services, and the checks by status."""
+        yield Gauge("services", "Services registered on this node.", len(self.local.services))
+        checks = Counter(state.status for state in self.local.states.values())
+        for status in Status:
+            labels = {"status": status.value}
+            yield Gauge("checks", "Checks of this node by status.", checks[status], labels)
+
+    async def _follow_servers(self) -> None:
+        """Follow this agent's address, and compare everything soon after a server has joined.
+
+        A new server may lack what the others had, and so may a restored or recovered cluster.
+        """
+        agents = self._agents
+        while True:
+            known, cluster_id = agents.servers.keys(), agents.identity.id
+            await agents.wait_change()
+            self.local.node = evolve(self.local.node, address=agents.me.address[0])
+            if agents.servers.keys() - known or succeeds(agents.identity.id, cluster_id):
+                self.anti_entropy.compare_soon()
+
+    async def _follow_restores(self) -> None:
+        async with self._gossip.subscribe() as events:
+            async for event in events:
+                if getattr(event, "key", "") == RESTORED:
+                    self.anti_entropy.compare_soon()
+
+    async def _run_expiry(self) -> None:
+        """Expire checks in time, also while a write waits for the servers."""
+        forget_at = self._started + RESUME_SECONDS
+        while True:
+            if trio.current_time() >= forget_at:
+                self.local.forget_results()
+                forget_at = inf
+            self._owners.vacate_orphans(trio.current_time())
+            await self._expire(trio.current_time())
+            with trio.move_on_at(min(self._deadline, forget_at)) as self._next_expiry:
+                await trio.sleep_forever()
+
+    async def _expire(self, now: float) -> None:
+        expired, removed = self.local.expire(now=now)
+        for check_id in expired:
+            self._log_status(check_id)
+        for service_id in removed:
+            text = "service %(service)r was critical for too long; it is removed"
+            log_event(WARNING, "service_expired", text, service=service_id)
+            self._registrations_changed(service_id)
+        if removed:
+            try:
+                await self._disk.save()
+            except CatalogError as error:
+                log_event(ERROR, "removal_not_saved", "%(error)s", error=str(error))
+        if expired or removed:
+            self.anti_entropy.write_soon()
+
+    @property
+    def _deadline(self) -> float:
+        return min(self.local.deadline, self._owners.deadline)
+
+    def _deadlines_changed(self) -> None:
+        if self._deadline < self._next_expiry.deadline:  # noqa: PLR1730 - setting is slow
+            self._next_expiry.deadline = self._deadline
+
+    async def _publish(self, key: str) -> int:
+        """Write a changed registration to the disk, and then to gossip or the catalog."""
+        self._registrations_changed(key)
+        try:
+            published = await self._publisher.publish(key)
+            await self._disk.save()
+            if published is None:
+                return await self.anti_entropy.write(key)
+        except BaseException as error:
+            self.anti_entropy.write_soon()
+            if isinstance(error, NoLeader | NoServers):
+                kind = NoLeader if isinstance(error, NoLeader) else NoServers
+                raise kind(
+                    f"{error.reason}; the agent keeps the change, and writes it to the catalog "
+                    f"when it can"
+                ) from error
+            raise
+        self.anti_entropy.write_soon()  # the servers may have an earlier registration with this ID
+        return published
+
+    def _publish_later(self, key: str) -> None:
+        self._registrations_changed(key)
+        self.anti_entropy.write_soon()
+
+    def _registrations_changed(self, key: str) -> None:
+        self._disk.note_change()
+        self._deadlines_changed()
+        if key in self._service_wakeups:
+            self._service_wakeups.pop(key).set()
+        if self.local.redefined:
+            self._checks_wakeup.set()
+            self._checks_wakeup = trio.Event()
+
+
+def _valid(text: str) -> str:
+    """Return a text; raise `ValueError` for half a surrogate pair, which no write could encode."""
+    text.encode()
+    return text

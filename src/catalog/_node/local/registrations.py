@@ -1,0 +1,579 @@
+"""The services and checks that are registered with this agent.
+
+This record is authoritative: `catalog._node.local.anti_entropy` makes the catalog agree with it.
+
+A check belongs to a service or to the node. It is part of its service's definition, or it was
+registered separately. Maintenance mode is a critical check without a probe. So is the mark of a
+service that has *vacated* its address: its last owner has died, or another service has taken it.
+
+Draining and maintenance belong to the operator. They outlast each registration, and also a time in
+which the service has no owner, as during the reload of a web server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from hmac import compare_digest
+from logging import ERROR
+from math import inf
+
+from attrs import Factory, define, evolve, field, frozen
+
+from catalog._callers import WRITE, Caller, Need
+from catalog._log import log_event
+from catalog._members import Role
+from catalog._node.local.health import CheckRun
+from catalog._node.local.persistence import CheckResult, SavedCheck, SavedRegistrations
+from catalog._node.reconcile import SERVERS
+from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
+from catalog._registry.services.credentials import public_check
+from catalog._registry.services.values import GOSSIP, CheckState, Node, Service
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import NotRegistered
+from quorumkit._deadlines import Deadlines
+
+NODE = ""
+"""The key of the node itself among the services."""
+SERVICE_MAINTENANCE = "_service_maintenance:"
+"""The ID of a service's maintenance check is this and the service's ID, as in Consul."""
+NODE_MAINTENANCE = "_node_maintenance"
+"""The ID of a node's maintenance check, as in Consul."""
+SERVICE_VACATED = "_service_vacated:"
+"""The prefix of the check that makes a service critical which no longer has its address."""
+ABSENT_MAX = 1024
+"""The absent services whose draining or maintenance is remembered; the oldest is forgotten."""
+
+
+@frozen
+class Claim:
+    """One call that registers a service."""
+
+    service: Service
+    keep: bool
+    """True if the agent registers the service again after a restart; this needs a `data_dir`."""
+    owner: str
+    """The process that registers the service, as a text that sorts by the time of its first
+    registration. The part after its last `-` is the same within a process. A service may have
+    several owners: it has the definition of the latest one, and stays until the last one
+    deregisters it. Empty: the call acts alone, and the service belongs to no owner then."""
+    token: str = field(repr=False)
+
+
+@frozen
+class LocalCheck:
+    """A check that is registered with the agent, with its state."""
+
+    state: CheckState
+    definition: Check | None
+    """`None`: a check that nothing runs, such as that for maintenance."""
+    service: Service | None
+    """`None`: a check of the node."""
+
+    def visible_to(self, caller: Caller) -> LocalCheck | None:
+        """See `Caller.visible`. Only those who may register it again see its credentials."""
+        service = self.service
+        resource, name = ("node", caller.agent) if service is None else ("service", service.name)
+        if not caller.may_read(resource, name):
+            return None
+        if caller.may(Need(resource, WRITE, name)):
+            return self
+        definition = self.definition and public_check(self.definition)
+        return LocalCheck(self.state, definition, service and service.without_credentials())
+
+
+@define
+class Registration:
+    """A service of this agent with its checks, or the node with its own."""
+
+    service: Service | None = None
+    """`None` for the node."""
+    runs: dict[str, CheckRun] = Factory(dict)
+    """The checks by ID."""
+    separate: dict[str, None] = Factory(dict)
+    """IDs of the checks that are not part of the service's definition."""
+    maintenance: CheckState | None = None
+    vacated: CheckState | None = None
+    """Set while the service is known not to listen at its address; a registration ends that."""
+    keep: bool = True
+    """True if the registration is kept on disk."""
+    owner: str = ""
+    """The owner whose definition the service has; see `Claim.owner`."""
+    claims: dict[str, Claim] = Factory(dict)
+    """The claim of each owner that has not ended. They are not saved: owners repeat them."""
+    replaced: dict[str, Service] = Factory(dict)
+    """By owner, the `accepted` definitions that those of later owners have replaced."""
+    token: str = ""
+    """The secret of the token by which it was registered. The catalog is written with it."""
+    retagged: bool = False
+    """True until the catalog has the tags of a repeated registration, which replace others'."""
+    accepted: bool = False
+    """True once the catalog has had this definition of the service. Until then only a cached token
+    may have permitted it, so it is written with no other token."""
+
+    def is_from(self, owner: str, token: str) -> bool:
+        """Return whether the service has the definition that an owner gave it with this token."""
+        return (
+            bool(owner)
+            and owner == self.owner
+            and compare_digest(token.encode(), self.token.encode())
+        )
+
+    @property
+    def marks(self) -> list[CheckState]:
+        """The critical checks that nothing runs."""
+        return [one for one in (self.maintenance, self.vacated) if one is not None]
+
+    @property
+    def states(self) -> dict[str, CheckState]:
+        """The state of each check by ID, with the `marks`."""
+        states = {check_id: run.state for check_id, run in self.runs.items()}
+        return states | {one.id: one for one in self.marks}
+
+
+class LocalState:
+    """The registrations of this agent.
+
+    Call `expire` at `deadline`.
+    """
+
+    def __init__(self, node: Node, on_change: Callable[[str], None] = lambda _key: None) -> None:
+        self.node = node
+        self.registrations: dict[str, Registration] = {NODE: Registration()}
+        """The registrations by service ID; see `NODE`."""
+        self.changed: dict[str, None] = {}
+        """Keys of the registrations that changed; the reader removes them."""
+        self._on_change = on_change
+        """Called with the key of a registration that has changed."""
+        self.redefined: dict[str, None] = {}
+        """IDs of checks that were added, removed or redefined; the reader removes them. TTL
+        checks are left out, because the agent does not run them."""
+        self.reported = False
+        """True if a check had a result; the reader resets it."""
+        self._owners: dict[str, str] = {GOSSIP_CHECK: NODE}
+        """The registration of each check, by check ID."""
+        self._deadlines = Deadlines(self._deadline_of)
+        self._results: Mapping[str, CheckResult] = {}
+        """Results from before the agent's restart, for checks that are registered again."""
+        self._maintained: dict[str, str] = {}
+        """The reasons of maintenance of services that are absent, by ID."""
+        self._drained: dict[str, None] = {}
+        """The IDs of the services that an operator has drained, also of absent ones."""
+
+    # Reading.
+
+    @property
+    def services(self) -> dict[str, Service]:
+        """The services by ID."""
+        return {key: one.service for key, one in self.registrations.items() if one.service}
+
+    @property
+    def states(self) -> dict[str, CheckState]:
+        """The state of every check by ID."""
+        return {
+            check_id: state
+            for one in self.registrations.values()
+            for check_id, state in one.states.items()
+        }
+
+    def service(self, service_id: str) -> Service | None:
+        """Return a service, or `None`."""
+        found = self.registrations.get(service_id)
+        return None if found is None else found.service
+
+    def in_raft(self, key: str) -> Registration | None:
+        """Return a registration if the servers are to store it."""
+        found = self.registrations.get(key)
+        return None if found and found.service and found.service.replication == GOSSIP else found
+
+    def definition(self, check_id: str) -> Check | None:
+        """Return the definition of a check; `None` if there is none with this ID."""
+        run = self.registrations[self.owner(check_id)].runs.get(check_id)
+        return None if run is None else run.check
+
+    def run(self, check_id: str) -> CheckRun:
+        """Return a check; raise `NotRegistered` if there is none with this ID."""
+        run = self.registrations[self.owner(check_id)].runs.get(check_id)
+        if run is None:
+            raise NotRegistered(f"no check {check_id!r} is registered with this agent")
+        return run
+
+    def owner(self, check_id: str) -> str:
+        """Return the ID of the service that a check belongs to; `NODE` if to the node."""
+        return self._owners.get(check_id, NODE)
+
+    def ttl_checks(self, service_id: str) -> list[str]:
+        """Return the IDs of a service's TTL checks; raise `NotRegistered` without the service."""
+        runs = self._registered(service_id).runs.items()
+        return [check_id for check_id, run in runs if isinstance(run.check, TtlCheck)]
+
+    def entries(self) -> tuple[LocalCheck, ...]:
+        """Return all checks with their definitions, by ID."""
+        found = []
+        for one in self.registrations.values():
+            found += [LocalCheck(run.state, run.check, one.service) for run in one.runs.values()]
+            found += [LocalCheck(mark, None, one.service) for mark in one.marks]
+        return tuple(sorted(found, key=lambda one: one.state.id))
+
+    def as_registered(self, service: Service) -> Service:
+        """Return a definition as `register` stores it: a drained service stays drained."""
+        is_changed = service.id in self._drained and not service.terminating
+        return evolve_unchecked(service, terminating=True) if is_changed else service
+
+    def sharing_address(self, service: Service) -> dict[str, Registration]:
+        """Return the services of other names that have the address and the port of this one."""
+
+        def place(one: Service) -> tuple[str, int]:
+            return one.address or self.node.address, one.port
+
+        return {
+            key: self.registrations[key]
+            for key, one in self.services.items()
+            if one.port
+            and place(one) == place(service)
+            and one.name.lower() != service.name.lower()
+        }
+
+    # Services.
+
+    def register(
+        self,
+        service: Service,
+        *,
+        now: float,
+        keep: bool = True,
+        owner: str = "",
+        token: str = "",
+    ) -> None:
+        """Add a service, or replace the one with the same ID; known checks keep their status.
+
+        Args:
+            service: the service.
+            now: the time in seconds.
+            keep: true to include it in `saved`.
+            owner: see `Claim.owner`.
+            token: see `Registration.token`.
+
+        Raises:
+            ValueError: a check's ID is in use elsewhere, or the ID is reserved; nothing changed.
+
+        """
+        if service.id == SERVERS and self.node.role is Role.SERVER:
+            raise ValueError(f"the leader registers {SERVERS!r} for each server: choose another ID")
+        service = self.as_registered(service)
+        checks = service.named_checks()
+        for check_id in checks:
+            self._refuse_taken(check_id, service.id)
+        known = self.registrations.setdefault(service.id, Registration())
+        before = () if known.service is None else known.service.named_checks()
+        for check_id in before:
+            if check_id not in checks and check_id not in known.separate:
+                self._remove_run(known, check_id)
+        known.accepted = known.accepted and known.service == service
+        known.service, known.keep, known.owner, known.token = service, keep, owner, token
+        for check_id, check in checks.items():
+            known.separate.pop(check_id, None)
+            self._begin(service.id, check_id, check, now=now)
+        self.vacate(service.id, None)
+        if service.id in self._maintained:
+            self.maintain(service.id, self._maintained.pop(service.id))
+        self._note_change(service.id)
+
+    def deregister(self, service_id: str, *, may_return: bool = False) -> None:
+        """Remove a service with all its checks; raise `NotRegistered` if there is none.
+
+        With `may_return` its draining and its maintenance apply to its next registration.
+        """
+        removed = self._registered(service_id)
+        if not may_return:
+            self._drained.pop(service_id, None)
+        elif removed.maintenance is not None:
+            self._maintained[service_id] = removed.maintenance.notes
+        self.vacate(service_id, None)
+        for check_id in list(removed.runs):
+            self._remove_run(removed, check_id)
+        self._set_maintenance(removed, None)
+        del self.registrations[service_id]
+        for remembered in (self._maintained, self._drained):
+            for key in [key for key in remembered if key not in self.registrations][:-ABSENT_MAX]:
+                del remembered[key]
+        self._note_change(service_id)
+
+    def put_back(self, service_id: str, before: Registration, *, now: float) -> None:
+        """Undo a registration. `before` is a copy of the earlier one, and may have no service."""
+        if before.service is None:
+            self.deregister(service_id, may_return=True)
+            return
+        self.register(
+            before.service, now=now, token=before.token, keep=before.keep, owner=before.owner
+        )
+        known = self.registrations[service_id]
+        known.retagged, known.accepted = before.retagged, before.accepted
+        self.vacate(service_id, before.vacated.output if before.vacated else None)
+
+    def drain(self, service_id: str, *, terminating: bool) -> None:
+        """Start or stop draining a service; raise `NotRegistered` if there is none."""
+        found = self._registered(service_id)
+        assert found.service is not None, "it is not the node"
+        found.service = evolve_unchecked(found.service, terminating=terminating)
+        self._drained.pop(service_id, None)
+        if terminating:
+            self._drained[service_id] = None
+        self._note_change(service_id)
+
+    def vacate(self, service_id: str, reason: str | None) -> None:
+        """Make a service critical that no longer listens at its address; `None`: undo that."""
+        found, check_id = self._registered(service_id), SERVICE_VACATED + service_id
+        if reason is not None:
+            found.vacated = CheckState(check_id, Status.CRITICAL, reason, "Service Process")
+            self._owners[check_id] = service_id
+        elif found.vacated is not None:
+            found.vacated = None
+            del self._owners[check_id]
+        else:
+            return
+        self._note_change(service_id)
+
+    # Checks.
+
+    def register_check(self, check: Check, service_id: str, *, now: float) -> None:
+        """Add a check of a service or of the node, or replace the one with the same ID.
+
+        Raises:
+            NotRegistered: there is no such service.
+            ValueError: the check has no ID, or the ID is in use elsewhere; nothing changed.
+
+        """
+        if not check.id:
+            raise ValueError("a check that is registered separately needs an ID")
+        found = self._registered(service_id) if service_id else self.registrations[NODE]
+        self._refuse_taken(check.id, service_id)
+        self._undefine(found, check.id)
+        found.separate[check.id] = None
+        self._begin(service_id, check.id, check, now=now)
+        self._note_change(service_id)
+
+    def deregister_check(self, check_id: str) -> str:
+        """Remove a check, or end the maintenance with this ID; return the key of its owner.
+
+        Raises:
+            NotRegistered: there is no such check.
+
+        """
+        key = self.owner(check_id)
+        found = self.registrations[key]
+        if found.maintenance is not None and found.maintenance.id == check_id:
+            self._set_maintenance(found, None)
+        else:
+            self.run(check_id)
+            self._undefine(found, check_id)
+            found.separate.pop(check_id, None)
+            self._remove_run(found, check_id)
+        self._note_change(key)
+        return key
+
+    def maintain(self, service_id: str, reason: str | None) -> None:
+        """Start the maintenance of a service or of the node; `None`: end it.
+
+        Raises:
+            NotRegistered: there is no such service.
+
+        """
+        found = self._registered(service_id) if service_id else self.registrations[NODE]
+        state = None
+        if reason is not None:
+            what, check_id = "Node", NODE_MAINTENANCE
+            if service_id:
+                what, check_id = "Service", SERVICE_MAINTENANCE + service_id
+            notes = reason or (
+                f"Maintenance mode is enabled for this {what.lower()}, but no reason was provided."
+            )
+            state = CheckState(
+                check_id, Status.CRITICAL, "", f"{what} Maintenance Mode", notes, "maintenance"
+            )
+        self._set_maintenance(found, state)
+        if state is not None:
+            self._owners[state.id] = service_id
+        self._note_change(service_id)
+
+    def report(self, check_id: str, status: Status, output: str = "", *, now: float) -> bool:
+        """Take the result of a check; return whether its status changed.
+
+        Raises:
+            NotRegistered: there is no such check.
+
+        """
+        changed = self.run(check_id).observe(status, output, now=now)
+        self.reported = True
+        if changed:
+            self._status_changed(check_id)
+        return changed
+
+    # Time.
+
+    @property
+    def deadline(self) -> float:
+        """The time for the next call of `expire`, in seconds; `inf` if no deadline is set."""
+        return self._deadlines.next
+
+    def expire(self, *, now: float) -> tuple[list[str], list[str]]:
+        """Make checks critical whose TTL is over, and remove services that were critical too long.
+
+        Returns:
+            The IDs of these checks, and those of these services.
+
+        """
+        expired, removed = [], []
+        for check_id in self._deadlines.due(now=now):
+            if (key := self._owners.get(check_id)) is None:
+                continue  # another check has just removed its service
+            run = self.registrations[key].runs[check_id]
+            if run.expire(now=now):
+                self._status_changed(check_id)
+                expired.append(check_id)
+            elif key != NODE:
+                self.deregister(key, may_return=True)
+                removed.append(key)
+        return [check_id for check_id in expired if check_id in self._owners], removed
+
+    # Persistence.
+
+    def saved(self) -> SavedRegistrations:
+        """Return the registrations that the agent restores after a restart."""
+        saved = {key: one for key, one in sorted(self.registrations.items()) if one.keep}
+        maintenance = {key: one.maintenance for key, one in self.registrations.items()}
+        return SavedRegistrations(
+            self.node.name,
+            tuple(one.service for one in saved.values() if one.service),
+            tuple(
+                SavedCheck(one.runs[check_id].check, key)
+                for key, one in saved.items()
+                for check_id in sorted(one.separate)
+            ),
+            self._maintained | {key: state.notes for key, state in maintenance.items() if state},
+            {key: one.owner for key, one in saved.items() if one.owner},
+            tuple(sorted(self.registrations.keys() - saved.keys())),
+            {key: one.token for key, one in saved.items() if one.token},
+            tuple(key for key, one in saved.items() if one.token and one.accepted),
+            tuple(self._drained),
+            {key: one.vacated.output for key, one in saved.items() if one.vacated},
+        )
+
+    def restore(
+        self, saved: SavedRegistrations, results: Mapping[str, CheckResult], *, now: float
+    ) -> None:
+        """Register again everything that was kept, with the last results of checks.
+
+        Call `forget_results` later: the results are also for services that others register again.
+        """
+        self._results, self._maintained = results, dict(saved.maintenance)
+        self._drained = dict.fromkeys(saved.drained)
+        accepted = set(saved.accepted)
+        for service in saved.services:
+            with _logged_errors(service.id):
+                owner, token = (one.get(service.id, "") for one in (saved.owners, saved.tokens))
+                self.register(service, now=now, owner=owner, token=token)
+                self.registrations[service.id].accepted = service.id in accepted
+                self.vacate(service.id, saved.vacated.get(service.id))
+        for one in saved.checks:
+            with _logged_errors(one.check.id):
+                self.register_check(one.check, one.service_id, now=now)
+        if NODE in self._maintained:
+            self.maintain(NODE, self._maintained.pop(NODE))
+
+    def forget_results(self) -> None:
+        """Let new checks begin without the results from before the restart."""
+        self._results = {}
+
+    def results(self, *, now: float) -> dict[str, CheckResult]:
+        """Return the last result of each check, with the seconds for which it is still valid."""
+        return {
+            check_id: CheckResult(
+                run.state.kind, run.state.status, run.state.output, run.expires_at - now
+            )
+            for one in self.registrations.values()
+            for check_id, run in one.runs.items()
+        }
+
+    # Details.
+
+    def _note_change(self, key: str) -> None:
+        self.changed[key] = None
+        self._on_change(key)
+
+    def _begin(self, key: str, check_id: str, check: Check, *, now: float) -> None:
+        found = self.registrations[key]
+        name = found.service.name if found.service else ""
+        known = found.runs.get(check_id)
+        if known is not None:
+            self._note_redefined(known.check, check_id)
+            known.redefine(check, service=name)
+        else:
+            run = CheckRun.begin(check_id, check, now=now, service=name)
+            last = self._results.get(check_id)
+            if last is not None and last.kind == check.KIND:
+                run.resume(last.status, last.output, now=now)
+            found.runs[check_id] = run
+            self._owners[check_id] = key
+        self._note_redefined(check, check_id)
+        self._deadlines.add(check_id)
+
+    def _remove_run(self, found: Registration, check_id: str) -> None:
+        self._note_redefined(found.runs.pop(check_id).check, check_id)
+        del self._owners[check_id]
+
+    def _note_redefined(self, check: Check, check_id: str) -> None:
+        if not isinstance(check, TtlCheck):
+            self.redefined[check_id] = None
+
+    def _undefine(self, found: Registration, check_id: str) -> None:
+        """Take a check out of its service's definition; the others keep their IDs."""
+        service = found.service
+        if service is None or check_id in found.separate or check_id not in found.runs:
+            return
+        named = service.named_checks().items()
+        rest = tuple(evolve(check, id=name) for name, check in named if name != check_id)
+        found.service = evolve_unchecked(service, checks=rest)
+
+    def _set_maintenance(self, found: Registration, state: CheckState | None) -> None:
+        if found.maintenance is not None:
+            del self._owners[found.maintenance.id]
+        found.maintenance = state
+
+    def _status_changed(self, check_id: str) -> None:
+        self._note_change(self._owners[check_id])
+        self._deadlines.add(check_id)
+
+    def _deadline_of(self, check_id: str) -> float:
+        key = self._owners.get(check_id)
+        run = None if key is None else self.registrations[key].runs.get(check_id)
+        if run is None:
+            return inf
+        return run.expires_at if key == NODE else min(run.expires_at, run.removes_at)
+
+    def _refuse_taken(self, check_id: str, key: str) -> None:
+        owner = self._owners.get(check_id, key)
+        if owner != key:
+            whose = f"service {owner!r}" if owner else "the node"
+            raise ValueError(f"check {check_id!r} belongs to {whose}: choose another check ID")
+        reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_VACATED)
+        if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
+            raise ValueError(f"the ID {check_id!r} is reserved: choose another check ID")
+
+    def _registered(self, service_id: str) -> Registration:
+        found = self.registrations.get(service_id)
+        if found is None or found.service is None:
+            raise NotRegistered(
+                f"no service {service_id!r} is registered with this agent: register it first"
+            )
+        return found
+
+
+@contextmanager
+def _logged_errors(what: str) -> Iterator[None]:
+    """Log a registration that this version refuses, although an earlier one accepted it."""
+    try:
+        yield
+    except (NotRegistered, ValueError) as error:
+        text = "%(subject)r is not registered again: %(error)s"
+        log_event(ERROR, "not_restored", text, subject=what, error=str(error))

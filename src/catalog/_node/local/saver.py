@@ -1,0 +1,65 @@
+"""Writes the registrations of an agent to its disk; concurrent changes share one write."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import trio
+
+from catalog._node.local.persistence import SAVE_SECONDS, RegistrationFiles
+from catalog._node.local.registrations import LocalState
+from catalog.errors import CatalogError
+
+
+class Saver:
+    """Saves one `LocalState`; without `files` it does nothing."""
+
+    def __init__(self, local: LocalState, files: RegistrationFiles | None) -> None:
+        self.local = local
+        self.files = files
+        self._version = self._saved = 0
+        """The versions of the registrations in memory and on disk."""
+        self._saving = trio.Lock()
+
+    def note_change(self) -> None:
+        """Note that the registrations differ from the saved ones."""
+        self._version += 1
+
+    async def save(self) -> None:
+        """Return when the registrations are on the agent's disk as they are now.
+
+        Raises:
+            CatalogError: they cannot be written; they are written with the next change.
+
+        """
+        files, wanted = self.files, self._version
+        if files is None:
+            return
+        async with self._saving:
+            if self._saved >= wanted:
+                return
+            version, saved = self._version, self.local.saved()
+            try:
+                await trio.to_thread.run_sync(files.save, saved)
+            except OSError as error:
+                raise CatalogError(
+                    f"{files.path} cannot be written: {error}. The change is in effect until this "
+                    f"agent stops, and lost after its next start: correct the cause, and repeat "
+                    f"the request"
+                ) from error
+            self._saved = version
+
+    async def run(self) -> None:
+        """Save the results of checks, and changes that nobody waits for, until cancelled."""
+        local, files = self.local, self.files
+        try:
+            while files is not None:
+                with suppress(CatalogError):  # the next request that changes something reports it
+                    await self.save()
+                await trio.sleep(SAVE_SECONDS)
+                results = local.results(now=trio.current_time()) if local.reported else None
+                local.reported = False
+                await trio.to_thread.run_sync(files.save_results, results)
+        finally:
+            if self.files is not None:
+                self.files.save_results(self.local.results(now=trio.current_time()))

@@ -1,0 +1,131 @@
+"""Writes one registration to the catalog, also after the token that made it has ended.
+
+The catalog must learn that an instance has died, whatever has happened to the token that registered
+it. So a write that is denied is repeated with the token that last changed the registration here,
+and then, if its own token no longer exists, with that of the agent. If all are denied, an instance
+that is out of use is removed: for that the agent's token needs only its node.
+
+No other token is tried for a definition that the servers have never accepted.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from logging import INFO
+from typing import Final
+
+from catalog._log import log_event
+from catalog._node.local.registrations import LocalState
+from catalog._registry.calls import Reply
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import UNKNOWN_NODE, Services
+from catalog._registry.services.values import NodeView
+from catalog._servers.servers import Servers
+from catalog.errors import PermissionDenied, Refused, TokenNotFound
+
+AGENT: Final = ""
+"""Stands for the agent's own token."""
+
+
+class NodeWriter:
+    """Reads and writes this agent's node in the catalog."""
+
+    def __init__(self, local: LocalState, servers: Callable[[], Servers]) -> None:
+        self._local = local
+        self._own_servers = servers
+        """Returns the servers with the token that the agent has at present."""
+        self._latest: dict[str, str] = {}
+        """The token of the last call that changed each registration."""
+        self._registering: Counter[str] = Counter()
+
+    def note(self, key: str, token: str) -> None:
+        """Remember the token of a call that was permitted to change a registration."""
+        if token and self._local.in_raft(key) is not None:
+            self._latest[key] = token
+
+    @contextmanager
+    def registering(self, key: str) -> Iterator[None]:
+        """Write a registration only with its own token, so that the servers decide about it."""
+        self._registering[key] += 1
+        try:
+            yield
+        finally:
+            self._registering[key] -= 1
+            if not self._registering[key]:
+                del self._registering[key]
+
+    def servers(self, token: str = AGENT) -> Servers:
+        """Return the servers for the holder of a token."""
+        own = self._own_servers()
+        return own.with_token(token) if token else own
+
+    async def read(self) -> Reply[NodeView | None]:
+        """Read the node with the agent's token; if that has ended, with another one."""
+        name = self._local.node.name
+        try:
+            return await self.servers().read(Services.node, name)
+        except TokenNotFound:
+            own = (one.token for one in self._local.registrations.values())
+            for token in dict.fromkeys(filter(None, (*self._latest.values(), *own))):
+                with suppress(TokenNotFound):
+                    return await self.servers(token).read(Services.node, name)
+            raise
+
+    async def add_node(self) -> int:
+        """Register the node with its health. Without that it would count as an external one."""
+        return await self.servers().do(Services.register_agent, self._local.node)
+
+    async def write(self, key: str) -> int:
+        """Give the catalog a registration as it is now, or remove it there; return the index."""
+        known = self._local.in_raft(key)
+        try:
+            index = await self._write_as(known.token if known else AGENT, key)
+        except PermissionDenied as denial:
+            if key in self._registering or not (index := await self._write_again(key, denial)):
+                raise
+        if key not in self._local.registrations:
+            self._latest.pop(key, None)
+        return index
+
+    async def _write_as(self, token: str, key: str) -> int:
+        try:
+            return await self._send(self.servers(token), key)
+        except Refused as refusal:
+            if refusal.code != UNKNOWN_NODE:
+                raise
+        await self.add_node()  # somebody has removed it
+        return await self._send(self.servers(token), key)
+
+    async def _send(self, servers: Servers, key: str) -> int:
+        node, known = self._local.node.name, self._local.in_raft(key)
+        if known is None:
+            return await servers.do(Services.deregister_service, node, key)
+        service, states = known.service and known.service.without_credentials(), known.states
+        return await servers.do(
+            Services.sync, node, service, tuple(states.values()), retag=known.retagged
+        )
+
+    async def _write_again(self, key: str, denial: Exception) -> int:
+        """Try the other tokens for one registration; return the index, or 0 if all are denied."""
+        tokens = [self._latest[key]] if key in self._latest else []
+        if isinstance(denial, TokenNotFound):
+            tokens.append(AGENT)
+        known = self._local.registrations.get(key)
+        for token in () if known and known.token and not known.accepted else tokens:
+            with suppress(PermissionDenied):
+                return await self._write_as(token, key)
+        if self._is_out_of_use(key):
+            with suppress(PermissionDenied):
+                await self.servers().do(Services.deregister_service, self._local.node.name, key)
+                text = "service %(service)r is out of use and has no valid token, so it is removed"
+                log_event(INFO, "service_abandoned", text, service=key)
+        return 0
+
+    def _is_out_of_use(self, key: str) -> bool:
+        found = self._local.registrations.get(key)
+        if found is None or found.service is None:
+            return False
+        states = found.states.values()
+        return found.service.terminating or any(one.status is Status.CRITICAL for one in states)

@@ -1,0 +1,376 @@
+"""Reads of services and nodes at an agent, with the instances of both kinds of replication.
+
+The index of a result is the sum of the servers' index and this agent's gossip index, so it changes
+with either part. A read that concerns no gossip instance is the servers' answer, unchanged.
+
+While the servers do not answer, the lookup of a gossip service has the Raft instances of its last
+answer, or else it is `partial`. Lookups without any instance fail, and so do lists, because a load
+balancer would drop everything that they lack.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import trio
+
+from catalog._callers import Caller, needs
+from catalog._node.gossip_services.results import FINDERS, union
+from catalog._node.gossip_services.view import EVERYTHING, FINGERPRINTS, SERVICES, GossipView, Topic
+from catalog._port.offers import offered
+from catalog._registry.calls import Reply
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import Pairs, Services, Tags, readable
+from catalog._registry.services.values import GOSSIP, RAFT, NodeCheck, NodeView, View
+from catalog._servers.options import CURRENT, Consistency, ReadOptions
+from catalog._servers.servers import Servers
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import CatalogError, NoServers, Unavailable
+from catalog.limits import NAME_CHARS_MAX
+
+if TYPE_CHECKING:
+    from catalog._cluster.members import KnownAgents
+
+SERVERS_SECONDS: Final = {Consistency.DEFAULT: 1.0, Consistency.STALE: 0.5}
+"""Time for which the lookup of a gossip service waits for the servers; DNS has one second in all.
+After one timeout lookups do not wait at all, until the servers answer again."""
+RETRY_SECONDS: Final = 1.0
+INDEX_MAX: Final = 2**53
+"""A reader with a higher index has not got it from an agent."""
+REMEMBERED_MAX: Final = 1024
+"""Reads whose last result is kept, and lookups for which the servers' last answer is kept."""
+
+NOTHING: Final[Reply[Any]] = Reply(None, 0)
+"""The servers' part of a read that needs none."""
+UNKNOWN: Final[Reply[Any]] = Reply(None, 0, partial=True)
+"""The servers' part of a lookup that they have never answered."""
+
+
+class Read(NamedTuple):
+    """The question of a caller. Equal reads share their results."""
+
+    query: Callable[..., Reply[Any]]
+    arguments: tuple[tuple[str, Any], ...]
+    topic: Topic
+    token: str
+    replication: str
+    healthy: bool = False
+    tag: str | None = None
+    """The agent selects by both, so that one answer of the servers serves all lookups."""
+
+    @property
+    def is_lookup(self) -> bool:
+        """True if the result is a `View`."""
+        return self.query is Services.lookup
+
+
+class Shared(NamedTuple):
+    """The last result of a read, with what it was made of."""
+
+    raft: Reply[Any]
+    gossip_index: int
+    reply: Reply[Any]
+
+
+class Lookups:
+    """The reads of services, nodes and checks that an agent offers.
+
+    Each returns a `Reply`, and has some of these arguments:
+
+    * `options` say how current the result must be, and whether the read waits for a change.
+    * `near` names a node: the results nearest to it come first.
+    * `node_meta` restricts the result to the nodes that have all of this metadata.
+    * `replication` restricts it to the instances with this `Service.replication`.
+    """
+
+    def __init__(
+        self, servers: Servers, view: GossipView, agents: KnownAgents, nursery: trio.Nursery
+    ) -> None:
+        self.view = view
+        """The gossip instances of all living agents."""
+        self._servers, self._agents, self._nursery = servers, agents, nursery
+        self._shared: dict[Hashable, Shared] = {}
+        self._remembered: dict[Hashable, tuple[float, Reply[Any]]] = {}
+        """The servers' last answers about gossip services, with their times."""
+        self._unavailable: set[Consistency] = set()
+        """The kinds of reads that the servers do not answer at present."""
+
+    @offered(any_datacenter=True)
+    @needs()
+    async def lookup(
+        self,
+        caller: Caller,
+        name: str,
+        options: ReadOptions = CURRENT,
+        *,
+        healthy: bool = True,
+        tag: str | None = None,
+        near: str = "",
+        node_meta: Mapping[str, str] | None = None,
+        replication: str = "",
+    ) -> Reply[View]:
+        """Return the instances of a service. With `near` or `node_meta`, no cache is used."""
+        if near or node_meta:
+            options = evolve_unchecked(options, max_age=None)
+        arguments = ("name", _checked(name)), ("near", near), _pairs(node_meta)
+        topic = "service", name.lower()
+        read = Read(Services.lookup, arguments, topic, caller.token, replication, healthy, tag)
+        return await self._read(read, options)
+
+    @offered(any_datacenter=True)
+    @needs()
+    async def services(
+        self,
+        caller: Caller,
+        options: ReadOptions = CURRENT,
+        *,
+        node_meta: Mapping[str, str] | None = None,
+        replication: str = "",
+    ) -> Reply[Tags]:
+        """Return the names of all services with their tags."""
+        read = Read(Services.names, (_pairs(node_meta),), SERVICES, caller.token, replication)
+        reply = await self._read(read, options)
+        tags = readable(reply.value, caller)
+        return reply if len(tags) == len(reply.value) else evolve_unchecked(reply, value=tags)
+
+    @offered(any_datacenter=True)
+    @needs()
+    async def nodes(
+        self,
+        caller: Caller,
+        options: ReadOptions = CURRENT,
+        *,
+        instances: bool = True,
+        near: str = "",
+        node_meta: Mapping[str, str] | None = None,
+        replication: str = "",
+    ) -> Reply[tuple[NodeView, ...]]:
+        """Return all nodes, by name. Without their instances, changes of those end no wait."""
+        arguments = ("instances", instances), ("near", near), _pairs(node_meta)
+        read = Read(Services.nodes, arguments, EVERYTHING, caller.token, replication)
+        return await self._read(read, options)
+
+    @offered(any_datacenter=True)
+    @needs()
+    async def node(
+        self, caller: Caller, name: str, options: ReadOptions = CURRENT, *, replication: str = ""
+    ) -> Reply[NodeView | None]:
+        """Return a node with its instances."""
+        arguments = (("name", _checked(name)),)
+        read = Read(Services.node, arguments, EVERYTHING, caller.token, replication)
+        return await self._read(read, options)
+
+    @offered(any_datacenter=True)
+    @needs()
+    async def checks(
+        self,
+        caller: Caller,
+        status: Status | None = None,
+        options: ReadOptions = CURRENT,
+        *,
+        near: str = "",
+        node_meta: Mapping[str, str] | None = None,
+        replication: str = "",
+    ) -> Reply[tuple[NodeCheck, ...]]:
+        """Return all checks with a status, by node and ID; `None`: with any status."""
+        arguments = ("status", status), ("near", near), _pairs(node_meta)
+        read = Read(Services.checks, arguments, EVERYTHING, caller.token, replication)
+        return await self._read(read, options)
+
+    @offered(any_datacenter=True)
+    @needs()
+    async def gossip_services(self, caller: Caller) -> tuple[str, ...] | None:
+        """Return the services that have or had gossip instances, in lower case.
+
+        `None` stands for all services: there are no servers.
+        """
+        if self.view.restoring is not None:
+            await self.view.restoring.wait()
+        names = tuple(name for name in self.view.by_name if caller.may_read("service", name))
+        return None if self.view.serverless else names
+
+    async def _read(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        """Return the result, after waiting for a change if the options ask for that."""
+        view, topic = self.view, read.topic
+        if read.replication == RAFT:
+            return await self._from_servers(read, options)
+        if read.replication not in ("", GOSSIP):
+            raise ValueError(f"replication must be 'raft' or 'gossip', not {read.replication!r}")
+        if view.restoring is not None:
+            await view.restoring.wait()
+        if topic not in view.indexes and not self._is_local(read):
+            try:
+                with view.until_change(topic):
+                    return await self._from_servers(read, options)
+            except Unavailable:
+                if topic not in view.indexes:  # else its first instance has arrived meanwhile
+                    raise
+        return await self._from_both(read, options)
+
+    async def _from_servers(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        """Answer a read that concerns no gossip instance, which is the usual case."""
+        raft = await self._query(read, options)
+        if not read.healthy and read.tag is None:
+            return raft
+        if options.after is None and options.max_age is None:  # nobody else gets this reply
+            return _selected(read, raft)
+        return self._share(read, raft, 0, _selected)
+
+    async def _from_both(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        raft, after = await self._raft(read, options), options.after
+        reply = self._result(read, raft)
+        if after and after < INDEX_MAX and (reply.index - after) % FINGERPRINTS == 0:
+            with self.view.until_change(read.topic) as changed, trio.move_on_after(options.wait):
+                raft = await self._wait_raft(read, evolve_unchecked(options, after=raft.index))
+            reply = self._result(read, self._common(read, raft) if changed.cancel_called else raft)
+        return _not_before(reply, after)
+
+    def _result(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
+        """Return both parts together; raise `NoServers` if that would mislead the reader."""
+        reply = self._share(read, raft, self.view.index(read.topic), self._merged)
+        if self.view.partial and self._is_local(read):
+            why = "this agent has reached none of the others since its start"
+        elif raft.partial or (raft.cached and not raft.known_leader and not self._has_gossip(read)):
+            why = "no server answers"
+        else:
+            return reply
+        found = reply.value.instances if read.is_lookup else reply.value
+        if found and (read.is_lookup or read.query is Services.node):
+            return evolve_unchecked(reply, known_leader=False, partial=True)
+        raise NoServers(f"the result is not known, because {why}; try again later")
+
+    def _merged(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
+        arguments, index = dict(read.arguments), self.view.index(read.topic)
+        gossip = FINDERS[read.query](self.view, **arguments)
+        value = union(raft.value, gossip, near=arguments.get("near", ""))
+        # Without Raft instances, the index is the same at an agent that no server answers.
+        if not self._has_gossip(read) or (raft.value and raft.value.instances):
+            index += raft.index
+        if not read.is_lookup:
+            return evolve_unchecked(raft, value=value, index=index)
+        view = View(index, value.name, value.instances)
+        return _selected(read, evolve_unchecked(raft, value=view, index=index))
+
+    def _share(
+        self,
+        read: Read,
+        raft: Reply[Any],
+        gossip_index: int,
+        make: Callable[[Read, Reply[Any]], Reply[Any]],
+    ) -> Reply[Any]:
+        """Make a result only once for all readers, as long as both of its parts stay the same."""
+        last = self._shared.get(read)
+        if last is not None and last.gossip_index == gossip_index:
+            if last.raft is raft:
+                return last.reply
+            if last.raft.value is raft.value and last.raft.index == raft.index:
+                return evolve_unchecked(raft, value=last.reply.value, index=last.reply.index)
+        reply = make(read, raft)
+        _remember(self._shared, read, Shared(raft, gossip_index, reply))
+        return reply
+
+    def _is_local(self, read: Read) -> bool:
+        return self.view.serverless or read.replication == GOSSIP
+
+    def _has_gossip(self, read: Read) -> bool:
+        """Return true for the lookup of a service that has gossip instances now."""
+        return read.is_lookup and bool(self.view.by_name.get(read.topic[1]))
+
+    # The servers' part.
+
+    async def _raft(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        """Return the servers' part as it is now, or as far as it is known."""
+        if self._is_local(read):
+            await trio.lowlevel.checkpoint()
+            return NOTHING
+        at_once, mode = evolve_unchecked(options, after=None), options.consistency
+        if options.after is not None:
+            at_once = evolve_unchecked(at_once, max_age=None)
+        if not read.is_lookup:
+            return await self._ask(read, at_once)
+        if options.after is None and not self._has_gossip(read):
+            with self.view.until_change(read.topic):
+                return await self._ask(read, at_once)  # as for any other Raft service
+        if mode not in self._unavailable and self._agents.servers:
+            with suppress(Unavailable), trio.move_on_after(SERVERS_SECONDS[mode]):
+                return await self._ask(read, at_once)
+        if mode not in self._unavailable:
+            self._unavailable.add(mode)
+            self._nursery.start_soon(self._wait_available, read, mode)
+        now = trio.current_time()
+        then, last = self._remembered.get((read.arguments, read.token), (now, UNKNOWN))
+        return evolve_unchecked(last, age=last.age + now - then, known_leader=False, cached=True)
+
+    async def _wait_raft(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        """Return the servers' part once they answer."""
+        if self._is_local(read):
+            await trio.sleep_forever()
+        while True:
+            with suppress(Unavailable):
+                return await self._ask(read, options)
+            await trio.sleep(RETRY_SECONDS)
+
+    async def _wait_available(self, read: Read, mode: Consistency) -> None:
+        with suppress(CatalogError, ValueError):  # a refusal is an answer, too
+            await self._wait_raft(read, ReadOptions(mode))
+        self._unavailable.discard(mode)
+
+    def _common(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
+        """Return a waiting reader's part of the servers as the one object that all others get."""
+        if self._is_local(read):
+            return raft
+        servers = self._servers.with_token(read.token)
+        with servers.following(0.0, read.query, **dict(read.arguments)) as copy:
+            last = copy.reply if copy.connected else None
+        return last if last is not None and last.index == raft.index else raft
+
+    async def _ask(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        """Ask the servers, and remember their answer for an outage."""
+        reply = await self._query(read, options)
+        if read.is_lookup:
+            key = read.arguments, read.token
+            _, last = self._remembered.get(key, (0.0, UNKNOWN))
+            if last.value and last.value.instances and not reply.value.instances:
+                self.view.touch({read.topic: 0})  # the index loses the servers' part
+            _remember(self._remembered, key, (trio.current_time(), reply))
+        return reply
+
+    async def _query(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        servers = self._servers.with_token(read.token)
+        return await servers.query(options, read.query, **dict(read.arguments))
+
+
+def _checked(name: str) -> str:
+    if not 0 < len(name) <= NAME_CHARS_MAX:
+        raise ValueError(f"a name must have 1 to {NAME_CHARS_MAX} characters, not {name[:300]!r}")
+    return name
+
+
+def _pairs(node_meta: Mapping[str, str] | None) -> tuple[str, Pairs]:
+    """Return the argument `node_meta` of a query."""
+    return "node_meta", tuple(sorted(node_meta.items())) if node_meta else ()
+
+
+def _selected(read: Read, reply: Reply[View]) -> Reply[View]:
+    view = reply.value.select(healthy=read.healthy, tag=read.tag)
+    return reply if view is reply.value else evolve_unchecked(reply, value=view)
+
+
+def _remember(values: dict[Hashable, Any], key: Hashable, value: object) -> None:
+    """Store a value, and forget the oldest one if there are too many."""
+    values.pop(key, None)
+    values[key] = value
+    if len(values) > REMEMBERED_MAX:
+        del values[next(iter(values))]
+
+
+def _not_before(reply: Reply[Any], after: int | None) -> Reply[Any]:
+    """Raise the index to that which another agent gave the reader; its fingerprint stays."""
+    if after is None or not reply.index < after < INDEX_MAX:
+        return reply
+    index = after + (reply.index - after) % FINGERPRINTS
+    if isinstance(reply.value, View):
+        reply = evolve_unchecked(reply, value=evolve_unchecked(reply.value, index=index))
+    return evolve_unchecked(reply, index=index)

@@ -1,0 +1,97 @@
+"""Reconciliation: the commands that make the catalog agree with gossip about the nodes.
+
+Gossip knows first which nodes are alive; the catalog is what clients read. So the leader writes
+what gossip knows, after each gossip event and at intervals, by Consul's rules:
+
+* alive: the node is registered with its metadata, and its health is passing; a server is also an
+  instance of the service `consul`, by which Consul's tools find the servers;
+* failed: the node's health is critical; its services stay, because it may come back;
+* left, or forgotten by gossip: the node is deregistered with all its services;
+* a node without gossip health was registered from outside, and is left alone;
+* the leader never deregisters itself nor declares itself failed.
+
+Nothing is written where the catalog is right already, so a quiet cluster causes no log entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from attrs import frozen
+
+from catalog._members import MemberHealth, Role
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import ALIVE, FAILED, Node, NodeView, Service
+
+if TYPE_CHECKING:
+    from catalog._cluster.metadata import KnownAgent
+
+Operation: TypeAlias = tuple[Callable[..., int], *tuple[Any, ...]]
+"""A command of `Services`, followed by its arguments."""
+
+SERVERS: Final = "consul"
+"""The name of the service whose instances are the servers, and the ID of each instance."""
+RESTORED: Final = "restored"
+"""The key of the gossip record by which a leader announces that it has restored a backup."""
+
+
+@frozen
+class MemberView:
+    """A member of the gossip pool, for reconciliation."""
+
+    node: Node
+    """The node that the catalog should have."""
+    health: MemberHealth = MemberHealth.ALIVE
+    port: int = 0
+    """The port at which other agents reach it."""
+
+    @property
+    def service(self) -> Service | None:
+        """The service that the catalog should have for a server; `None` for a client."""
+        return Service(SERVERS, port=self.port) if self.node.role is Role.SERVER else None
+
+
+def node_of(agent: KnownAgent) -> Node:
+    """Return an agent's node in the catalog; raise `ValueError` for invalid metadata."""
+    data, host = agent.metadata, agent.address[0]
+    wan = data.wan.rpartition(":")[0].strip("[]")
+    tagged = {} if wan in ("", host) else {"wan": wan}
+    return Node(agent.name, host, data.meta, data.role, data.datacenter, data.node_id, tagged)
+
+
+def reconcile(
+    nodes: Mapping[str, NodeView], members: Mapping[str, MemberView], *, leader: str
+) -> tuple[list[Operation], list[Operation]]:
+    """Return the operations for the nodes that have gone, and then those for the living ones.
+
+    The first must be done first: an agent can have the ID of a failed node, or its name in another
+    case. Within each list the order does not matter.
+
+    Args:
+        nodes: the nodes in the leader's replica after a barrier, by name. Only those of servers
+            need to have their instances.
+        members: all members that gossip knows, by name.
+        leader: the name of the leader's node.
+
+    """
+    gone: list[Operation] = []
+    living: list[Operation] = []
+    for name in sorted(nodes.keys() | members.keys()):
+        view, member = nodes.get(name), members.get(name)
+        if member is not None and (member.health.alive or name == leader):
+            if view is None or not _agrees(view, member):
+                living.append((Services.register_agent, member.node, member.service))
+        elif view is None or name == leader:
+            continue  # an unknown node stays unregistered
+        elif member is not None and member.health is MemberHealth.FAILED:
+            if view.health != FAILED:
+                gone.append((Services.set_node_health, name, FAILED.status, FAILED.output))
+        elif member is not None or view.health is not None:
+            gone.append((Services.deregister_node, name))
+    return gone, living
+
+
+def _agrees(view: NodeView, member: MemberView) -> bool:
+    services = (None, *(one.service for one in view.instances))
+    return view.node == member.node and view.health == ALIVE and member.service in services

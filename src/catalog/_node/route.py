@@ -1,0 +1,134 @@
+"""An agent's way to the servers of its own data centre.
+
+A server uses its replica. While that is behind, or does not run, it is a client of the other
+servers, like any other agent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+import trio
+
+import quorum
+from catalog._callers import UNRESTRICTED, Caller
+from catalog._cluster.membership import Membership
+from catalog._node.server import RunningServer
+from catalog._port.connections import NO_SERVER
+from catalog._port.errors import Unreachable
+from catalog._port.network import REGISTRY, join_streams
+from catalog._port.offers import call_of, offered
+from catalog._port.serving import Accept
+from catalog._servers.route import Handle, Route, open_client
+from catalog.errors import CatalogError, NoLeader, ServersNeeded, Unavailable
+from quorumkit._addresses import Address, format_address, parse_address
+
+CHOICE_SECONDS: Final = 0.5
+"""The pause between two checks whether the watches of a server should move."""
+START_SECONDS: Final = 0.02
+"""The pause between two checks whether a server that is starting can take a call."""
+
+
+class HomeRoute(Route):
+    """The route of an agent. `server` returns its own server, while that runs."""
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        membership: Membership,
+        server: Callable[[], RunningServer | None],
+        registry_type: type,
+        random: Random,
+    ) -> None:
+        self._config, self._agents = membership.config, membership.agents
+        self._connections, self._status = membership.network.connections, membership.status
+        self._server, self._random = server, random
+        connect = partial(
+            open_client,
+            lambda: [format_address(one) for one in self._others()],
+            lambda address: self._connections.open_stream(parse_address(address), REGISTRY),
+            registry_type,
+            self._config.hold,
+            random,
+        )
+        super().__init__(nursery, connect, partial(self.diagnose, UNRESTRICTED))
+
+    def require_servers(self) -> None:
+        """Raise `ServersNeeded` if the cluster has none."""
+        if self._config.serverless:
+            raise ServersNeeded(
+                "this request needs servers, and this agent is serverless: it offers services, but "
+                "no KV store, sessions or locks. Start servers to use them"
+            )
+
+    async def handle(self, *, stale: bool = False) -> Handle:
+        """See `Route.handle`. A server that has no other way waits until it has started."""
+        deadline = trio.current_time() + self._config.hold
+        while self._config.server and not self.is_closed:
+            if (replica := self._replica(stale=stale)) is not None:
+                return replica
+            if (self._server() is None and self._others()) or self._is_behind():
+                break
+            if trio.current_time() >= deadline:
+                raise await self.explain(Unavailable("this server is still starting"))
+            await trio.sleep(START_SECONDS)
+        return await super().handle()
+
+    async def run(self) -> None:
+        """Move the watches of a server away when it falls behind, and back when it is current."""
+        while self._config.server:
+            before = self._replica(stale=False)
+            await trio.sleep(CHOICE_SECONDS)
+            if self._replica(stale=False) is not before:
+                self.watches.send_away(Unavailable("another server is a better choice now"))
+
+    @offered(to_anyone=True, any_datacenter=True)
+    async def diagnose(self, _caller: Caller) -> None:
+        """Raise the reason why this agent reaches no leader, if it knows one."""
+        self.require_servers()
+        if (server := self._server()) is not None:
+            if problem := server.problem():
+                raise NoLeader(problem)
+        elif self._config.server and not self._others():
+            raise NoLeader(self._status.activity())
+        else:
+            await self._connections.send_to_any(
+                self._others, call_of(HomeRoute.diagnose, (), {}), 0.0
+            )
+
+    async def serve_client(self, accept: Accept) -> None:
+        """Serve a client of quorum. An agent that is no server copies its bytes to one."""
+        if (server := self._server()) is not None and server.is_serving:
+            await server.serve_client(await accept())
+        elif self._config.server:
+            raise NoLeader(self._status.activity() if server is None else server.problem())
+        elif others := self._others():
+            address = self._random.choice(others)
+            async with await self._connections.open_stream(address, REGISTRY) as far:
+                await join_streams(await accept(), far)
+        else:
+            raise Unreachable(NO_SERVER)
+
+    def _unexplained(self, error: Unavailable) -> CatalogError:
+        """A server that has a leader again had none during the call."""
+        return NoLeader(error.reason) if self._server() else super()._unexplained(error)
+
+    def _replica(self, *, stale: bool) -> quorum.Replica[Any] | None:
+        server = self._server()
+        if server is None or not server.is_serving:
+            return None
+        is_enough = not self._is_behind() or (stale and server.was_current)
+        return server.replica if is_enough else None
+
+    def _is_behind(self) -> bool:
+        """Return true if the server here is behind, and there are others to ask."""
+        server = self._server()
+        return server is not None and server.is_behind and bool(self._others())
+
+    def _others(self) -> list[Address]:
+        """Return the other servers that take part in Raft, or else those that can say why not."""
+        agents = self._agents
+        return agents.bootstrapped or ([] if self._config.server else [*agents.servers.values()])

@@ -1,0 +1,353 @@
+"""A running node: it makes the components of an agent, connects them, and runs their tasks.
+
+    a method of the replicated class  → `servers` → the replica here, or a client of quorum
+    a method that an agent offers     → `answer`  → access control → the component that has it
+
+`catalog._node.compose` opens what a node needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import ExitStack
+from datetime import datetime
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+import trio
+from attrs import frozen
+
+import quorum
+from catalog._cluster.membership import Membership
+from catalog._config.autopilot import ActiveAutopilotConfig
+from catalog._config.tls import Trust
+from catalog._log import log_event
+from catalog._node.access.control import AccessControl
+from catalog._node.access.server import AccessServer
+from catalog._node.coordinates import send_coordinates
+from catalog._node.gossip_services.view import GossipView
+from catalog._node.local.registrar import Registrar
+from catalog._node.lookups import Lookups
+from catalog._node.reconciler import Reconciler
+from catalog._node.route import HomeRoute
+from catalog._node.server import RunningServer
+from catalog._port.network import REGISTRY
+from catalog._port.offers import AgentCall, Offers, call_of
+from catalog._port.serving import Accept
+from catalog._registry.access.audit import open_audit
+from catalog._registry.access.authorizer import Authorizer
+from catalog._registry.base import BaseRegistry
+from catalog._registry.coordinates import Coordinates
+from catalog._registry.services.part import Services
+from catalog._servers.copies import Copies
+from catalog._servers.options import STALE, ReadOptions
+from catalog._servers.route import LEARNED_ADDRESS, DistantRoutes, Route, open_client
+from catalog._servers.servers import Servers
+from catalog._statistics import Gauge, NodeStatistics
+from catalog._wan.pool import Pool
+from catalog._wan.route import Wan
+from catalog.errors import AgentFailed, NoPath, StartError
+from quorumkit._addresses import format_address
+from quorumkit._certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
+from quorumkit._nursery import background_tasks
+
+LEAVE_SECONDS_MAX: Final = 5.0
+"""The limit for each step of leaving."""
+TUNNEL: Final = "tunnel:1"
+"""Stands for the addresses of the servers in another data centre, which `Wan` chooses."""
+NOT_WAITED: Final = object()
+"""Marks a task in `Task.custom_sleep_data`, which trio clears whenever the task has waited."""
+
+
+@frozen(kw_only=True)
+class NodeOptions:
+    """The arguments of a node besides the settings; see `open_catalog`."""
+
+    on_leader: Sequence[Callable[[Any], Awaitable[float | None]]] = ()
+    """Each function gets the `RunningNode`; see `RunningServer.while_leading`."""
+    trust: Trust | None = None
+    """The certificates that `renew_certificates` reads again."""
+    wall_clock: Callable[[], float] = trio.current_time
+    check: int = 0
+    """See `quorum.lowlevel.open_server`."""
+
+
+class RunningNode:
+    """A member of the cluster in this process; `Agent.node`."""
+
+    is_remote = False
+
+    def __init__(
+        self,
+        membership: Membership,
+        registry: BaseRegistry,
+        options: NodeOptions,
+        *,
+        pool: Pool | None,
+        nursery: trio.Nursery,
+        exits: ExitStack,
+        random: Random,
+    ) -> None:
+        config = self.config = membership.config
+        self.membership, self.gossip, self.agents = membership, membership.gossip, membership.agents
+        self.connections, self.pool = membership.network.connections, pool
+        self.nursery, self.random, self.wall_clock = nursery, random, options.wall_clock
+        self.left = trio.Event()
+        """Set once the node has left the cluster; the program should then close it."""
+        self.server: RunningServer | None = None
+        """The server of this node, while it takes part in Raft."""
+        self.on_failure: list[Callable[[Exception], Awaitable[None]]] = []
+        """These are called before a server stops with an error. The others answer their calls."""
+        self.certificates = CertificateExpiry(config.name, self.wall_clock)
+        """Warns before certificates expire; an interface adds those of its own port."""
+        self.gauges: list[Callable[[], Iterable[Gauge]]] = []
+        """The sources of numbers for monitoring. An application may add its own."""
+        self.reconciler: Reconciler | None = None
+        """That of the server, if the registry has the part for services."""
+        self._has_server = trio.Event()
+        self._registry, self._options = registry, options
+        self._trio_token = trio.lowlevel.current_trio_token()
+        if options.trust is not None:
+            self.certificates.watch("RPC", options.trust.certificates)
+
+        self.wan = Wan(config, self.agents, self.connections, pool, random)
+        self._home = HomeRoute(nursery, membership, lambda: self.server, type(registry), random)
+        self._distant = DistantRoutes(nursery, self._connect_to, self._diagnose_at)
+        self.servers = Servers(self._route_to, Copies(nursery.start_soon), type(registry))
+
+        audit = exits.enter_context(open_audit(config.acl))
+        authorizer = Authorizer(config.acl.enabled, self.wall_clock, audit)
+        self.access = AccessControl(config, self.servers, nursery, authorizer)
+        self.access_server = AccessServer(membership, authorizer, self.wan.ask)
+
+        self.offers = Offers(self.access.answer)
+        self.offers.add(*membership.offered, self.wan, self._home)
+        self.offers.add(self.access.tokens, self.access_server)
+        self.registrar: Registrar | None = None
+        self.lookups: Lookups | None = None
+        """Like `registrar`, it exists only if the registry has the part for services."""
+        if isinstance(getattr(registry, "services", None), Services):
+            self._add_services()
+
+    def _add_services(self) -> None:
+        view = GossipView(self.config, self.gossip, self.agents)
+        self.lookups = Lookups(self.servers, view, self.agents, self.nursery)
+        registrar = self.registrar = Registrar(
+            self.membership, self.own_servers, view, self._read_node, self.random
+        )
+        self.gauges.append(registrar.gauges)
+        self.membership.status.count_services = lambda: len(registrar.local.services)
+        self.offers.add(self.lookups, self.registrar)
+        self.membership.cataloged_agents = self._cataloged_agents
+
+    async def start(self) -> None:
+        """Start the node's tasks; `compose` does this once, after the node has joined."""
+        nursery, network, pool = self.nursery, self.membership.network, self.pool
+        nursery.start_soon(self.certificates.run, _log_expiry)
+        nursery.start_soon(self.access.run)
+        nursery.start_soon(self._home.run)
+        if self.lookups is not None and self.registrar is not None:
+            nursery.start_soon(self.lookups.view.run)
+            nursery.start_soon(self.registrar.run)
+        has_coordinates = isinstance(getattr(self._registry, "coordinates", None), Coordinates)
+        if has_coordinates and not self.config.serverless:
+            nursery.start_soon(send_coordinates, self.gossip, self.own_servers, self.random)
+        network.serving.purposes[REGISTRY] = self._serve_client
+        nursery.start_soon(network.serve, self._answer, self.offers)
+        if pool is not None:
+            pool.network.serving.purposes[REGISTRY] = self._serve_distant_client
+            nursery.start_soon(pool.network.serve, self._answer_distant, self.offers)
+            nursery.start_soon(pool.run, self.agents, self.config.retry_join_wan)
+        if self.config.server:
+            started = trio.Event()
+            nursery.start_soon(self._run_server, started)
+            await started.wait()
+        await trio.lowlevel.checkpoint()  # each component takes its first step
+
+    @property
+    def name(self) -> str:
+        """The name of the node."""
+        return self.config.name
+
+    @property
+    def address(self) -> str:
+        """`host:port` at which other agents and clients reach this one."""
+        return format_address(self.gossip.address)
+
+    @property
+    def raft(self) -> quorum.Server | None:
+        """The Raft server of this node, once it runs."""
+        return None if self.server is None else self.server.raft
+
+    async def wait_server(self) -> RunningServer:
+        """Wait until this node takes part in Raft, so that tasks can join its server's nursery."""
+        await self._has_server.wait()
+        while self.server is None:  # it has ended, and the node never starts another one
+            await trio.sleep_forever()
+        return self.server
+
+    def default_token(self) -> str:
+        """Return the secret for the calls of users who present none."""
+        return self.access.tokens.default
+
+    def own_servers(self) -> Servers:
+        """Return the servers for the agent's own work, with the token that it has for that now."""
+        return self.servers.with_token(self.access.own_token)
+
+    async def answer(self, call: AgentCall) -> Any:
+        """Answer a call of this process. Even one that never waits lets other tasks run."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        task = trio.lowlevel.current_task()
+        task.custom_sleep_data = NOT_WAITED
+        try:
+            return await self._answer(call)
+        finally:
+            if task.custom_sleep_data is NOT_WAITED:
+                await trio.lowlevel.cancel_shielded_checkpoint()
+
+    async def leave_cluster(self) -> None:
+        """Remove this node's services, transfer the leadership, and tell the others."""
+        is_voter = self.server is not None
+        if self.registrar is not None:
+            with trio.move_on_after(LEAVE_SECONDS_MAX):
+                await self.registrar.leave()
+        await self.hand_over()
+        await self.membership.leave(voter=is_voter)
+        if self.pool is not None:
+            with trio.move_on_after(LEAVE_SECONDS_MAX):
+                await self.pool.gossip.leave()
+
+    async def hand_over(self) -> None:
+        """Transfer the leadership to another server, if this one leads."""
+        if (autopilot := self.membership.operator.autopilot) is not None:
+            with trio.move_on_after(LEAVE_SECONDS_MAX):
+                await autopilot.hand_over()
+
+    def renew_certificates(self) -> datetime | None:
+        """See `Agent.renew_certificates`."""
+        return None if self._options.trust is None else self._options.trust.check_own()
+
+    def statistics(self) -> NodeStatistics:
+        """Return numbers for monitoring. Any thread may call this, such as that of a scraper."""
+        if not trio.lowlevel.in_trio_run():
+            return trio.from_thread.run_sync(self.statistics, trio_token=self._trio_token)
+        gauges = [Gauge(EXPIRY_METRIC, EXPIRY_HELP, *one) for one in self.certificates.samples()]
+        return NodeStatistics(
+            self.gossip.statistics(),
+            self.membership.network.serving.connections,
+            self.servers.copies.readers,
+            None if self.server is None else self.server.age,
+            None if self.pool is None else self.pool.gossip.statistics(),
+            (*gauges, *(gauge for source in self.gauges for gauge in source())),
+        )
+
+    # The ways to the servers.
+
+    def server_addresses(self) -> tuple[str, ...]:
+        """See `AgentControl.servers`."""
+        self._home.require_servers()
+        return tuple(map(format_address, self.agents.servers.values()))
+
+    def _route_to(self, datacenter: str) -> Route:
+        self._home.require_servers()
+        return self._distant.to(datacenter) if self._is_distant(datacenter) else self._home
+
+    def _is_distant(self, datacenter: str) -> bool:
+        return datacenter not in ("", self.config.datacenter)
+
+    def _connect_to(self, datacenter: str) -> Any:
+        kind, hold = type(self._registry), self.config.hold
+
+        async def open_stream(address: str) -> trio.abc.Stream:
+            if address != TUNNEL:  # else it would keep moving towards a leader without a WAN port
+                raise NoPath(LEARNED_ADDRESS)
+            return await self.wan.open_stream(datacenter)
+
+        return open_client(lambda: [TUNNEL], open_stream, kind, hold, self.random)
+
+    async def _diagnose_at(self, datacenter: str) -> None:
+        await self.wan.ask(call_of(HomeRoute.diagnose, (), {}, "", datacenter))
+
+    async def _read_node(self, token: str, name: str, options: ReadOptions) -> Any:
+        token = token or self.access.own_token
+        return await self.answer(call_of(Lookups.node, (name, options), {}, token))
+
+    async def _cataloged_agents(self, token: str) -> list[str]:
+        nodes = await self.servers.with_token(token).query(STALE, Services.nodes, instances=False)
+        return [one.node.name for one in nodes.value if one.health]
+
+    # What arrives at the ports.
+
+    async def _answer(self, call: AgentCall) -> Any:
+        if self._is_distant(call.datacenter):
+            return await self.wan.ask(call)
+        return await self.offers.answer(call)
+
+    async def _answer_distant(self, call: AgentCall) -> Any:
+        self.wan.check_arrival(call)
+        return await self.offers.answer(call)
+
+    async def _serve_client(self, datacenter: str, accept: Accept) -> None:
+        if self._is_distant(datacenter):
+            await self.wan.tunnel(datacenter, accept)
+        else:
+            await self._home.serve_client(accept)
+
+    async def _serve_distant_client(self, datacenter: str, accept: Accept) -> None:
+        if datacenter != (here := self.config.datacenter):
+            raise NoPath(f"this server is in {here!r}, and does not forward to {datacenter[:64]!r}")
+        await self._home.serve_client(accept)
+
+    # The life of a server.
+
+    async def _run_server(self, started: trio.Event) -> None:
+        """Run the server as long as its cluster lasts; raise `StartError` or `AgentFailed`."""
+        membership, has_run = self.membership, False
+        opening = membership.open_server(
+            self._registry,
+            waiting=lambda _reason: started.set(),
+            settings=_autopilot_settings,
+            timeout=self.config.hold,
+            check=self._options.check,
+        )
+        try:
+            async with opening as formed, background_tasks() as nursery:
+                server = RunningServer(formed, membership, type(self._registry), nursery)
+                self.server, has_run = server, True
+                self._start_server_tasks(server)
+                self._has_server.set()
+                started.set()
+                try:
+                    await membership.follow(formed)
+                finally:
+                    self.server = None
+        except (quorum.QuorumError, OSError) as error:
+            if not has_run:
+                raise StartError(str(error)) from error
+            for report in self.on_failure if self.agents.bootstrapped else ():
+                await report(error)
+            raise AgentFailed(str(error)) from error
+
+    def _start_server_tasks(self, server: RunningServer) -> None:
+        start = server.nursery.start_soon
+        start(self.access_server.run, server.replica, server.servers, server.begin_serving)
+        if self.lookups is not None:
+            self.reconciler = Reconciler(
+                server.raft,
+                server.servers,
+                self.gossip,
+                self.agents,
+                lambda: server.knows_all_members,
+            )
+            start(server.while_leading, self.reconciler.reconcile)
+        for work in self._options.on_leader:
+            start(server.while_leading, partial(work, self))
+
+
+async def _autopilot_settings(replica: quorum.Replica[Any]) -> ActiveAutopilotConfig | None:
+    return await replica.look(lambda it: it.settings.autopilot())
+
+
+def _log_expiry(level: int, warning: str) -> None:
+    log_event(level, "certificate_expires", "%(reason)s", reason=warning)

@@ -1,0 +1,179 @@
+"""A running server: the replica of the registry, and the work that only its leader does."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from logging import ERROR, WARNING
+from math import inf
+from typing import Any, Final
+
+import trio
+
+import quorum
+from catalog._cluster.leader_task import GRACE_SECONDS, repeat_while_leading
+from catalog._cluster.membership import FormedServer, Membership
+from catalog._log import log_event
+from catalog._servers.copies import Copies
+from catalog._servers.route import Handle, Route
+from catalog._servers.servers import Servers, nothing
+from catalog.errors import CatalogError, NoLeader, Unavailable
+
+FAULT_SECONDS: Final = 5.0
+"""The pause after an unexpected error in an application's work for the leader."""
+LOOK_SECONDS: Final = 0.5
+"""The pause between two checks whether the replica is behind."""
+BEHIND_SECONDS: Final = 3.0
+BEHIND_ELECTION_TIMEOUTS: Final = 3
+"""A replica is behind if it was not current for both times, so an ordinary election is no lag."""
+
+DOUBTFUL_LOOKS: Final = 3
+"""So many checks must have found the lag before. After a pause of this process, such as a garbage
+collection, they give the replica the time to confirm that it is current."""
+
+
+class RunningServer:
+    """An agent's Raft server. Its tasks end with `nursery`."""
+
+    def __init__(
+        self,
+        formed: FormedServer[Any],
+        membership: Membership,
+        registry_type: type,
+        nursery: trio.Nursery,
+    ) -> None:
+        self.replica, self.raft = formed.replica, formed.replica.server
+        self.autopilot, self.nursery = formed.autopilot, nursery
+        route = _ReplicaRoute(nursery, self.replica, self.autopilot.outage)
+        self.servers = Servers(lambda _: route, Copies(nursery.start_soon), registry_type, None)
+        """Calls this replica with the server's own authority, which needs no token."""
+        self.is_serving = False
+        """False until access control is in force, if the settings enable it."""
+        self.is_behind = False
+        """True if it may miss changes: it has no leader, has left, or has a stalled disk."""
+        self._config, self._agents = membership.config, membership.agents
+        self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
+        self._started, self._current_at = trio.current_time(), -inf
+        nursery.start_soon(self._notice_lag)
+
+    @property
+    def age(self) -> float:
+        """Seconds since the replica was last known to be current."""
+        return self._clock.current_time() - self._current_at
+
+    @property
+    def was_current(self) -> bool:
+        """False if the replica has not caught up since its start, or has a wrong state."""
+        return self._current_at > -inf
+
+    @property
+    def knows_all_members(self) -> bool:
+        """False in the server's first minute, in which gossip may lack members that are alive."""
+        return self._clock.current_time() - self._started >= GRACE_SECONDS
+
+    def begin_serving(self) -> None:
+        """Let users call this server from now on."""
+        self.is_serving = True
+
+    def problem(self) -> str:
+        """Return why this server cannot answer; empty if it knows no reason."""
+        if self.raft.leader is None or self.is_behind:
+            return self.autopilot.outage()
+        return "" if self.is_serving else "this server is still turning on access control"
+
+    async def serve_client(self, stream: trio.abc.Stream) -> None:
+        """Serve a client of quorum, until it or this server has ended."""
+        ended = trio.Event()
+
+        async def serve() -> None:
+            try:
+                await self.replica.serve_client(stream)
+            finally:
+                ended.set()
+
+        if not self.nursery.cancel_scope.cancel_called:
+            self.nursery.start_soon(serve)
+            await ended.wait()
+
+    async def while_leading(
+        self,
+        work: Callable[[], Awaitable[float | None]],
+        *,
+        wait_change: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Repeat some work while this server leads, until cancelled.
+
+        Args:
+            work: returns the seconds until it is due again; `None`: only after a change. It also
+                runs after each election, once the replica has all earlier writes, and it is
+                cancelled when the leadership ends. After an error it is repeated.
+            wait_change: waits for a change that makes the work due; by default, of the members.
+
+        """
+        wait_change = wait_change or self._agents.wait_change
+        survive = partial(_survive, work)
+        await repeat_while_leading(self.raft, survive, wait_change=wait_change)
+
+    def repeat_work(self) -> None:
+        """Make the leader's work due, as a change of the members does."""
+        self._agents.wake()
+
+    async def _notice_lag(self) -> None:
+        limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout)
+        doubts = 0
+        while True:
+            is_unusable = self.raft.statistics().removed
+            with trio.move_on_after(LOOK_SECONDS), suppress(quorum.Stopped):
+                try:
+                    _, age = await self.replica.look_with_age(nothing)
+                    self._current_at = trio.current_time() - age
+                except quorum.errors.StateDiffers:
+                    is_unusable, self._current_at = True, -inf
+            lag = min(self.age, trio.current_time() - self._started)
+            is_late = lag >= limit and doubts >= DOUBTFUL_LOOKS
+            doubts = doubts + 1 if lag >= limit - DOUBTFUL_LOOKS * LOOK_SECONDS else 0
+            if self.is_behind != (is_unusable or is_late):
+                self.is_behind = not self.is_behind
+                self._log_lag()
+            await trio.sleep(LOOK_SECONDS)
+
+    def _log_lag(self) -> None:
+        text = (
+            "server %(server)s may miss changes, because it has no contact with a leader or its "
+            "disk is stalled; subscriptions and blocking queries go elsewhere"
+        )
+        if self.is_behind:
+            log_event(WARNING, "behind", text, server=self.raft.id)
+        else:
+            text = "server %(server)s is current again"
+            log_event(WARNING, "current_again", text, server=self.raft.id)
+
+
+class _ReplicaRoute(Route):
+    """Leads only to the replica in this process."""
+
+    def __init__(
+        self, nursery: trio.Nursery, replica: quorum.Replica[Any], outage: Callable[[], str]
+    ) -> None:
+        super().__init__(nursery, quorum.connect, trio.lowlevel.checkpoint)
+        self._replica, self._outage = replica, outage
+
+    async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - see `Route`
+        return self._replica
+
+    def _unexplained(self, error: Unavailable) -> CatalogError:  # noqa: ARG002 - see `Route`
+        return NoLeader(self._outage())
+
+
+async def _survive(work: Callable[[], Awaitable[float | None]]) -> float:
+    """Run the leader's work. A fault in it would otherwise end one leader after the other."""
+    try:
+        seconds = await work()
+    except CatalogError:
+        raise  # the work is repeated
+    except Exception:  # noqa: BLE001 - it is logged with its traceback
+        text = "the leader's work failed, and is repeated in %(seconds)g s"
+        log_event(ERROR, "work_raised", text, seconds=FAULT_SECONDS, exc_info=True)
+        return FAULT_SECONDS
+    return inf if seconds is None else max(0.0, seconds)

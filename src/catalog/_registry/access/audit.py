@@ -1,0 +1,151 @@
+"""The audit log: a line of JSON for each decision, in files that are rotated.
+
+A thread writes the lines, so no request waits for the disk. If the file cannot be written, or the
+thread is too far behind, requests go on, and the agent's own log says how many lines are missing.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from logging import ERROR, WARNING
+from logging.handlers import QueueListener, RotatingFileHandler
+from queue import Full, Queue
+from typing import Final
+
+from attrs import field, frozen
+
+from catalog._config.access import AccessConfig
+from catalog._log import log_event
+from catalog.errors import StartError
+
+LINES_MAX: Final = 10_000
+"""Lines that wait to be written."""
+NAMES: Final = (
+    *("name", "key", "prefix", "service", "service_id", "check_id", "node"),
+    *("accessor", "policy", "role"),
+)
+"""The arguments and fields that name the affected resource."""
+
+
+@frozen
+class Request:
+    """A call of the replicated class or of an agent, as the logs describe it."""
+
+    name: str
+    arguments: Mapping[str, object] = field(factory=dict, repr=False)
+    host: str = ""
+    """Empty if the caller is in this process."""
+
+
+class Audit:
+    """Writes decisions to the audit log. Without a queue it does nothing."""
+
+    def __init__(self, queue: Queue[logging.LogRecord] | None = None) -> None:
+        self.enabled = queue is not None
+        self._queue = queue
+        self._missing = 0
+        """Lines for which the queue had no room."""
+
+    def write(
+        self, request: Request, accessor: str | None, decision: str, reasons: Sequence[str]
+    ) -> None:
+        """Write one decision.
+
+        Args:
+            request: what was asked for.
+            accessor: the caller's accessor ID; `None`: its token does not exist.
+            decision: `allowed`, `denied`, or `reported` in report-only mode.
+            reasons: each permission that was checked, with the rule that has decided.
+
+        """
+        if self._queue is None:
+            return
+        line = {
+            "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
+            "from": [request.host] if request.host else [],
+            "accessor": accessor,
+            "request": request.name,
+            "about": _about(request.arguments),
+            "decision": decision,
+            "reasons": reasons,
+        }
+        record = logging.makeLogRecord({"msg": json.dumps(line)})
+        try:
+            self._queue.put_nowait(record)
+        except Full:
+            if not self._missing:
+                text = "the audit log is too slow; lines are missing, and requests go on"
+                log_event(WARNING, "audit_slow", text)
+            self._missing += 1
+        else:
+            if self._missing:
+                text = "%(count)d lines are missing in the audit log"
+                log_event(WARNING, "audit_gap", text, count=self._missing)
+            self._missing = 0
+
+
+def _about(arguments: Mapping[str, object]) -> dict[str, str]:
+    """Return the names among the arguments of a call, and in the value that it writes."""
+    found = {name: one for name in NAMES if isinstance(one := arguments.get(name), str)}
+    for value in map(arguments.get, ("service", "token", "policy", "role")):
+        found |= {name: one for name in NAMES if isinstance(one := getattr(value, name, 0), str)}
+    return found
+
+
+class Files(RotatingFileHandler):
+    """Reports the first of several failures, and the first success after them."""
+
+    failure = ""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """See `logging.Handler`."""
+        before, self.failure = self.failure, ""
+        super().emit(record)
+        if before and not self.failure:
+            text = "the audit log %(file)s is written again; lines are missing"
+            log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
+        elif self.failure and not before:
+            text = "the audit log cannot be written (%(error)s); requests go on"
+            log_event(ERROR, "audit_failed", text, error=str(self.failure))
+
+    def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
+        """Note a failure; `logging` calls this in an `except` clause."""
+        self.failure = repr(sys.exc_info()[1])
+
+
+@contextmanager
+def open_audit(config: AccessConfig) -> Iterator[Audit]:
+    """Write the audit log until the block ends.
+
+    Raises:
+        StartError: the file cannot be opened.
+
+    """
+    path = config.audit_log
+    if not config.enabled or path is None:
+        yield Audit()
+        return
+    try:
+        files = Files(
+            path,
+            maxBytes=config.audit_log_bytes_max,
+            backupCount=config.audit_log_files_max,
+            encoding="utf-8",
+        )
+    except OSError as error:
+        raise StartError(f"the audit log {path} cannot be written: {error.strerror}") from error
+    queue: Queue[logging.LogRecord] = Queue(LINES_MAX)
+    listener = QueueListener(queue, files)
+    listener.start()
+    try:
+        yield Audit(queue)
+    finally:
+        queue.join()  # `stop` needs room in the queue
+        listener.stop()
+        with suppress(OSError):  # `Files` has reported it
+            files.close()

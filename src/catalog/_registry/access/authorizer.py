@@ -1,0 +1,178 @@
+"""The only place that allows or denies calls, both of the replicated class and of an agent.
+
+It knows no single method or result; see `catalog._callers`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from logging import WARNING
+from time import time
+from typing import Any, Final
+
+from attrs import Factory, define, field
+
+from catalog._callers import READ, Access, Caller, Need
+from catalog._log import log_event
+from catalog._registry.access.audit import Audit, Request
+from catalog._registry.access.permissions import Permissions
+from catalog._registry.access.values import ANONYMOUS, Bearer
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import PermissionDenied
+
+COMPILED_MAX: Final = 10_000
+"""Tokens whose compiled permissions are remembered."""
+REPORT_SECONDS: Final = 60.0
+"""Report-only mode logs the same denial again after this time."""
+REPORTS_MAX: Final = 1000
+"""Different denials that it logs in this time."""
+IMPLICIT: Final = (
+    ". The anonymous token is used implicitly when a request does not specify a token."
+)
+
+_COMPILED: Final[dict[tuple[str, Access], tuple[Bearer, Permissions]]] = {}
+
+
+def permissions_of(bearer: Bearer) -> Permissions:
+    """Return what a bearer may do. Its rules are compiled again only after they have changed."""
+    key = bearer.accessor, bearer.default
+    found = _COMPILED.get(key)
+    if found is None or found[0] != bearer:
+        if len(_COMPILED) >= COMPILED_MAX:
+            _COMPILED.clear()
+        found = _COMPILED[key] = bearer, Permissions(bearer.policies, bearer.default)
+    return found[1]
+
+
+class CheckedCaller(Caller):
+    """The caller of one method, with the permissions of its token; see `Caller`."""
+
+    def __init__(
+        self, bearer: Bearer, *, report_only: bool, report: Callable[[str], None] | None = None
+    ) -> None:
+        """`report` gets each denial that report-only mode does not enforce."""
+        super().__init__()
+        self.accessor = bearer.accessor
+        self.permissions = permissions_of(bearer)
+        self._report_only, self._report = report_only, report
+        self._has_hidden = False
+        self._is_told = self.accessor != ANONYMOUS.accessor
+
+    @property
+    def filtered(self) -> bool:
+        """Anonymous callers must not learn that there is more."""
+        return self._is_told and self._has_hidden and not self._report_only
+
+    def disclose(self) -> None:
+        """See `Caller.disclose`."""
+        self._is_told = True
+
+    def may(self, need: Need) -> bool:
+        """See `Caller.may`."""
+        return not self._enforces(need) or self.missing((need,)) is None
+
+    def require(self, *wanted: Need) -> None:
+        """See `Caller.require`."""
+        if (need := self.missing(wanted)) is None:
+            return
+        # In report-only mode, a permission that is not enforced must not mask one that is.
+        if enforced := self.missing(filter(self._enforces, wanted)):
+            end = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
+            raise PermissionDenied(f"Permission denied: {self._lacks(enforced)}{end}")
+        if self._report is not None:
+            self._report(self._lacks(need))
+
+    def may_read(self, resource: str, name: str = "") -> bool:
+        """See `Caller.may_read`."""
+        if self.permissions.allows(resource, READ, name):
+            return True
+        need = Need(resource, READ, name)
+        if self._report_only and self._report is not None and not self._has_hidden:
+            self._report(self._lacks(need))
+        self._has_hidden = True
+        return not self._enforces(need)
+
+    def reads_all(self, *resources: str) -> bool:
+        """See `Caller.reads_all`."""
+        return all(map(self.permissions.reads_all, resources))
+
+    def visible(self, value: Any) -> Any:
+        """See `Caller.visible`."""
+        kind = type(value)
+        if kind is tuple or kind is list:
+            shown = [(one, self.visible(one)) for one in value]
+            if all(new is old for old, new in shown):
+                return value
+            return kind(new for old, new in shown if new is not None or old is None)
+        if kind is dict:
+            named = ((name, one, self.visible(one)) for name, one in value.items())
+            return {name: new for name, old, new in named if new is not None or old is None}
+        rule = getattr(kind, "visible_to", None)
+        return value if rule is None else rule(value, self)
+
+    def missing(self, wanted: Iterable[Need]) -> Need | None:
+        """Return the first permission that the caller lacks, also if it is not enforced."""
+        return self.permissions.missing(map(self._named, wanted))
+
+    def explain(self, wanted: Iterable[Need]) -> list[str]:
+        """Return each permission with the rule that decides about it."""
+        return [f"{need}: {self.permissions.explain(need)}" for need in map(self._named, wanted)]
+
+    def _enforces(self, need: Need) -> bool:
+        return not self._report_only or need.resource == "acl"
+
+    def _named(self, need: Need) -> Need:
+        is_this_agent = need.resource == "agent" and not (need.name or need.below)
+        return evolve_unchecked(need, name=self.agent) if is_this_agent else need
+
+    def _lacks(self, need: Need) -> str:
+        """Describe a denial in Consul's words, by which clients recognise it."""
+        if self.accessor == ANONYMOUS.accessor:
+            return f"anonymous token lacks permission {need}"
+        return f"token with AccessorID '{self.accessor}' lacks permission {need}"
+
+
+@define
+class Authorizer:
+    """One agent's additions to the replicated tokens: its clock and its logs.
+
+    A server attaches it to its replica, where queries may use it from other threads.
+    """
+
+    is_enabled: bool = False
+    """True if the agent's own settings demand access control."""
+    wall_clock: Callable[[], float] = time
+    _audit: Audit = Factory(Audit)
+    _reported: set[str] = field(factory=set, init=False)
+    _reported_at: float = field(default=0.0, init=False)
+
+    def has_expired(self, expires: float | None) -> bool:
+        """Return true if a token is not valid any more; the leader deletes it in a moment."""
+        return expires is not None and expires <= self.wall_clock()
+
+    def check(self, request: Request, caller: CheckedCaller, wanted: Sequence[Need]) -> None:
+        """Raise `PermissionDenied` unless the caller may make a request; log the decision."""
+        decision = "denied"
+        try:
+            caller.require(*wanted)
+            decision = "reported"
+        finally:
+            if self._audit.enabled:
+                decision = decision if caller.missing(wanted) else "allowed"
+                self._audit.write(request, caller.accessor, decision, caller.explain(wanted))
+
+    def note_unknown(self, request: Request, *, report_only: bool) -> None:
+        """Log a request whose token does not exist."""
+        decision = "reported" if report_only else "denied"
+        self._audit.write(request, None, decision, ["the token does not exist"])
+        if report_only:
+            self.report(request, "its token does not exist")
+
+    def report(self, request: Request, why: str) -> None:
+        """Log that a request would be denied, unless the same was logged a short while ago."""
+        if abs(self.wall_clock() - self._reported_at) >= REPORT_SECONDS:
+            self._reported, self._reported_at = set(), self.wall_clock()
+        line = f"{request.name} would be denied: {why} (from {request.host or 'this agent'})"
+        if line not in self._reported and len(self._reported) < REPORTS_MAX:
+            self._reported.add(line)
+            log_event(WARNING, "denied", "%(reason)s", reason=line)

@@ -1,0 +1,408 @@
+"""The part of a registry that has its tokens, policies and roles, and checks each caller by them.
+
+The built-in policies and the anonymous token are not stored until they are changed. Links to
+policies and roles that were deleted since are left out when a token is resolved.
+
+A secondary data centre has a copy of the primary one's rows, without secrets. It answers only
+`resolve`, and sends the callers of all other methods to the primary one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any, Final, NoReturn, TypeVar
+
+from attrs import Factory, define
+
+import quorum
+from catalog._callers import HIDDEN, MANAGE, READ, UNRESTRICTED, Caller, Need, needs
+from catalog._registry.access.audit import Request
+from catalog._registry.access.authorizer import Authorizer, CheckedCaller
+from catalog._registry.access.values import (
+    ANONYMOUS,
+    BUILT_IN,
+    MANAGEMENT,
+    AccessRole,
+    AccessRows,
+    Bearer,
+    Identity,
+    Mode,
+    Policy,
+    ResolvedToken,
+    Token,
+)
+from catalog._registry.calls import Reply, caller, check_cas, now, reply, written
+from catalog._registry.indexes import index_of, note_change
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import DISABLED, IN_PRIMARY, NO_TOKEN, PermissionDenied, Refusal, Refused
+from quorum.batteries import Table
+
+Named = TypeVar("Named", Policy, AccessRole)
+
+UNKNOWN_ACCESS: Final = "unknown token, policy or role"
+"""The token, policy or role does not exist."""
+IS_BUILT_IN: Final = "built in"
+"""The codes of refusals; the second means that a built-in row cannot be changed in this way."""
+
+_NOBODY: Final = quorum.caller_of("")
+_ANONYMOUS: Final = quorum.caller_of(ANONYMOUS.secret)
+_UNATTACHED: Final = Authorizer()
+_READ_ACL: Final = Need("acl", READ)
+
+
+def _needs_of_others(_tokens: object, accessor: str) -> list[Need]:
+    return [_READ_ACL] if accessor else []
+
+
+def _only_servers(_tokens: object) -> NoReturn:
+    raise PermissionDenied("Permission denied: only the servers themselves may call this")
+
+
+@define
+class Tokens:
+    """Tokens, policies and roles. Its methods raise `AccessDisabled` without access control."""
+
+    token_rows: Table[str, Token] = Factory(Table)
+    """By the hash of their secrets, which is all that a server knows of a caller."""
+    policy_rows: Table[str, Policy] = Factory(Table)
+    role_rows: Table[str, AccessRole] = Factory(Table)
+    modes: Table[str, Mode] = Factory(Table)
+    """It has one row while access control is on."""
+    bootstraps: Table[str, int] = Factory(Table)
+    """Its one row is the index of the last bootstrap."""
+
+    # Queries.
+
+    @needs(_READ_ACL)
+    def tokens(self, accessor: str = "") -> Reply[tuple[Token, ...]]:
+        """Return all tokens, or one; secrets are hidden from readers that may not write tokens."""
+        if accessor:
+            found = tuple(filter(None, [self._token(accessor)]))
+        else:
+            every = {_ANONYMOUS: ANONYMOUS} | self.token_rows.scan()
+            found = tuple(sorted(every.values(), key=lambda one: one.accessor))
+        return reply(found, index_of("acl/tokens"))
+
+    @needs(_READ_ACL)
+    def policies(self, policy: str = "") -> Reply[tuple[Policy, ...]]:
+        """Return all policies by ID, or the one with this ID or name."""
+        return reply(_selected(self._policies(), policy), index_of("acl/policies"))
+
+    @needs(_READ_ACL)
+    def roles(self, role: str = "") -> Reply[tuple[AccessRole, ...]]:
+        """Return all roles by ID, or the one with this ID or name."""
+        return reply(_selected(self.role_rows.scan(), role), index_of("acl/roles"))
+
+    @needs(_needs_of_others)
+    def inspect(self, accessor: str = "") -> ResolvedToken:
+        """Return the caller's token, or another one, with its policies for all data centres.
+
+        Raises `TokenNotFound` if there is none.
+        """
+        token = self._asked_for(accessor)
+        roles, linked = self._links(token)
+        policies = [one.policy if isinstance(one, Identity) else one for one in linked]
+        unique = {one.name: one for one in policies}
+        return ResolvedToken(token, tuple(unique.values()), roles).visible_to(caller())
+
+    @needs(_needs_of_others)
+    def resolve(self, accessor: str = "") -> Bearer:
+        """Return the rules that count in this data centre for the caller's token, or another one.
+
+        Raises `TokenNotFound` if there is none.
+        """
+        return self._bearer(self._asked_for(accessor), self.modes[""])
+
+    # Commands. Each returns its index, or raises `Refused`.
+
+    @needs(MANAGE)
+    @quorum.command
+    def set_token(self, token: Token, cas: int | None = None) -> int:
+        """Add a token, or replace the one with its accessor ID, but not its secret or expiry."""
+        old, key = self._token(token.accessor), quorum.caller_of(token.secret)
+        check_cas(cas, old, "token %r", token.accessor)
+        if (self._by_hash(key) or token).accessor != token.accessor:
+            raise Refused("the secret is in use: choose another one", Refusal.ID_TAKEN)
+        fixed = ("secret", "expires", "local")
+        if old is not None and any(getattr(old, one) != getattr(token, one) for one in fixed):
+            raise Refused(
+                f"the secret, expiry and locality of token {token.accessor!r} cannot change: "
+                f"create another token",
+                Refusal.CONFLICT,
+            )
+        policies = _linked(self._policies(), token.policies, "policy")
+        roles = _linked(self.role_rows.scan(), token.roles, "role")
+        new = evolve_unchecked(token, policies=policies, roles=roles)
+        self.token_rows.put(key, written(new, self.token_rows.get(key)))
+        return _changed("tokens")
+
+    @needs(MANAGE)
+    @quorum.command
+    def set_policy(self, policy: Policy, cas: int | None = None) -> int:
+        """Add a policy, or replace the one with its ID."""
+        _check_row(self._policies(), policy, cas, "policy")
+        usual = BUILT_IN.get(policy.id)
+        if usual is not None and (policy.rules, policy.datacenters) != (usual.rules, ()):
+            raise _built_in(f"the rules of policy {usual.name!r}")
+        self.policy_rows.put(policy.id, written(policy, self.policy_rows.get(policy.id)))
+        return _changed("policies")
+
+    @needs(MANAGE)
+    @quorum.command
+    def set_role(self, role: AccessRole, cas: int | None = None) -> int:
+        """Add a role, or replace the one with its ID."""
+        _check_row(self.role_rows.scan(), role, cas, "role")
+        new = evolve_unchecked(role, policies=_linked(self._policies(), role.policies, "policy"))
+        self.role_rows.put(role.id, written(new, self.role_rows.get(role.id)))
+        return _changed("roles")
+
+    @needs(MANAGE)
+    @quorum.command
+    def delete_token(self, accessor: str) -> int:
+        """Delete a token. `ValueError` if it is the caller's own."""
+        if accessor == ANONYMOUS.accessor:
+            raise _built_in("the anonymous token")
+        if (key := next(iter(self.token_rows.where("accessor", accessor)), None)) is None:
+            raise _unknown("token", accessor)
+        if key == quorum.current_call().caller:
+            raise ValueError("Deletion of the request's authorization token is not permitted")
+        self.token_rows.pop(key)
+        return _changed("tokens")
+
+    @needs(MANAGE)
+    @quorum.command
+    def delete_policy(self, policy: str) -> int:
+        """Delete the policy with this ID; its tokens and roles stay, without it."""
+        if policy in BUILT_IN:
+            raise _built_in(f"policy {BUILT_IN[policy].name!r}")
+        if self.policy_rows.pop(policy) is None:
+            raise _unknown("policy", policy)
+        return _changed("policies")
+
+    @needs(MANAGE)
+    @quorum.command
+    def delete_role(self, role: str) -> int:
+        """Delete the role with this ID; its tokens stay, without it."""
+        if self.role_rows.pop(role) is None:
+            raise _unknown("role", role)
+        return _changed("roles")
+
+    # The servers' own work; see `catalog._node.access.server`.
+
+    @needs(_only_servers)
+    def mode(self) -> Mode | None:
+        """Return the settings by which the servers decide; `None` if access control is off."""
+        return self.modes.get("")
+
+    @needs(_only_servers)
+    @quorum.command
+    def set_mode(self, mode: Mode | None, initial: Token | None = None) -> None:
+        """Turn access control on or off, and add the configured management token if it is new."""
+        _replace(self.modes, {"": mode})
+        if initial is not None and self._by_hash(quorum.caller_of(initial.secret)) is None:
+            self.bootstrap(initial, self.bootstraps.get(""))
+
+    @needs(_only_servers)
+    def check_bootstrap(self, reset: int | None) -> None:
+        """Raise `Refused` if there was a bootstrap, unless `reset` is its index."""
+        if (last := self.bootstraps.get("")) and reset != last:
+            text = f"ACL bootstrap no longer allowed (reset index: {last})"
+            raise Refused(text, Refusal.CONFLICT)
+
+    @needs(_only_servers)
+    @quorum.command
+    def bootstrap(self, token: Token, reset: int | None = None) -> Token:
+        """Add a token that may do everything, and return it; see `check_bootstrap`."""
+        self.check_bootstrap(reset)
+        self.set_token(evolve_unchecked(token, policies=(MANAGEMENT.id,)), cas=0)
+        self.bootstraps.put("", now().index)
+        return self.token_rows[quorum.caller_of(token.secret)]
+
+    @needs(_only_servers)
+    def export(self, *, local: bool = False) -> Reply[AccessRows]:
+        """Return the rows without their secrets, and without local tokens unless `local`."""
+        tokens = {
+            key: evolve_unchecked(one, secret=HIDDEN)
+            for key, one in self.token_rows.scan().items()
+            if local or not one.local
+        }
+        index = max(index_of(f"acl/{one}") for one in ("tokens", "policies", "roles"))
+        return Reply(AccessRows(tokens, self.policy_rows.scan(), self.role_rows.scan()), index)
+
+    @needs(_only_servers)
+    @quorum.command
+    def mirror(self, changes: AccessRows) -> None:
+        """Apply the changes that the primary data centre has made."""
+        _replace(self.token_rows, changes.tokens)
+        _replace(self.policy_rows, changes.policies)
+        _replace(self.role_rows, changes.roles)
+
+    # The checks of `BaseRegistry`.
+
+    def _check(self, call: quorum.Call, wanted: Callable[[], list[Need]]) -> None:
+        """Raise `PermissionDenied` unless the caller has the permissions that a call needs."""
+        is_about_tokens = call.path[:1] == ("tokens",)
+        if (mode := self._mode_to_check()) is None:
+            if is_about_tokens:
+                raise PermissionDenied(DISABLED)
+            return
+        if is_about_tokens and mode.primary and call.method is not Tokens.resolve:
+            if call.method is Tokens.set_token and call.arguments["token"].local:
+                raise PermissionDenied(f"local tokens exist only in {mode.primary}")
+            raise PermissionDenied(f"{IN_PRIMARY}{mode.primary}")
+        request = _request_of(call)
+        checked = self._identify(call.caller, mode, request)
+        # Agents resolve tokens for the calls that they answer, and log those calls themselves.
+        if (needed := wanted()) or call.method is not Tokens.resolve:
+            _authorizer().check(request, checked, needed)
+
+    def _check_operator(self, key: str, host: str) -> None:
+        """Raise `PermissionDenied` unless a caller may take backups and manage the servers."""
+        if (mode := self._mode_to_check()) is not None:
+            request = Request("backup or management", host=host)
+            _authorizer().check(request, self._identify(key, mode, request), [MANAGE])
+
+    def _may_manage(self, key: str) -> bool:
+        """Return whether `_check_operator` would accept a caller, without logging it."""
+        if (mode := self._mode_to_check()) is None:
+            return True
+        bearer = self._valid_bearer(key, mode)
+        return bearer is not None and CheckedCaller(bearer, report_only=False).may(MANAGE)
+
+    def _permissions_of(self, key: str) -> Caller:
+        """Return the permissions of the running call. No clock is read, so all servers agree."""
+        if not key or (mode := self.modes.get("")) is None:
+            return UNRESTRICTED
+        token = self._by_hash(key) or (self._by_hash(_ANONYMOUS) if mode.report_only else None)
+        # A command is applied also if its token was deleted after the check.
+        bearer = Bearer("") if token is None else self._bearer(token, mode)
+        if mode.report_only and quorum.lowlevel.attachment() is not None:
+            report = partial(_authorizer().report, _request_of(quorum.current_call()))
+            return CheckedCaller(bearer, report_only=True, report=report)
+        return CheckedCaller(bearer, report_only=mode.report_only)
+
+    def _mode_to_check(self) -> Mode | None:
+        if (mode := self.modes.get("")) is None and _authorizer().is_enabled:
+            raise PermissionDenied("this server is still turning on access control: try again")
+        return mode
+
+    def _identify(self, key: str, mode: Mode, request: Request) -> CheckedCaller:
+        """Return the caller of a request; raise `PermissionDenied` if its token is unknown."""
+        authorizer = _authorizer()
+        if (bearer := self._valid_bearer(key, mode)) is None:
+            authorizer.note_unknown(request, report_only=mode.report_only)
+            if not mode.report_only:
+                raise self._not_found()
+            bearer = self._bearer(self._by_hash(_ANONYMOUS) or ANONYMOUS, mode)
+        report = partial(authorizer.report, request)
+        return CheckedCaller(bearer, report_only=mode.report_only, report=report)
+
+    # The rows, together with the built-in ones.
+
+    def _by_hash(self, key: str) -> Token | None:
+        if key in (_NOBODY, _ANONYMOUS):
+            return self.token_rows.get(_ANONYMOUS) or ANONYMOUS
+        return self.token_rows.get(key)
+
+    def _token(self, accessor: str) -> Token | None:
+        built_in = ANONYMOUS if accessor == ANONYMOUS.accessor else None
+        return next(iter(self.token_rows.where("accessor", accessor).values()), built_in)
+
+    def _policies(self) -> dict[str, Policy]:
+        return BUILT_IN | self.policy_rows.scan()
+
+    def _asked_for(self, accessor: str) -> Token:
+        """Return the token with an accessor ID, or else the caller's, if it has not expired."""
+        token = self._token(accessor) if accessor else self._by_hash(quorum.current_call().caller)
+        if token is None or _authorizer().has_expired(token.expires):
+            raise self._not_found()
+        return token
+
+    def _links(self, token: Token) -> tuple[tuple[AccessRole, ...], list[Policy | Identity]]:
+        """Return the roles of a token, and the policies and identities of it and of them."""
+        roles = tuple(filter(None, map(self.role_rows.get, token.roles)))
+        linking: tuple[Token | AccessRole, ...] = (token, *roles)
+        linked: list[Policy | Identity] = []
+        for one in linking:
+            policies = (self.policy_rows.get(key) or BUILT_IN.get(key) for key in one.policies)
+            linked += (*filter(None, policies), *one.identities)
+        return roles, linked
+
+    def _bearer(self, token: Token, mode: Mode) -> Bearer:
+        policies = dict(
+            one.name_and_rules if isinstance(one, Identity) else (one.name, one.rules)
+            for one in self._links(token)[1]
+            if not one.datacenters or mode.datacenter in one.datacenters
+        )
+        return Bearer(token.accessor, tuple(policies.items()), mode.default, token.expires)
+
+    def _valid_bearer(self, key: str, mode: Mode) -> Bearer | None:
+        if (token := self._by_hash(key)) is None or _authorizer().has_expired(token.expires):
+            return None
+        return self._bearer(token, mode)
+
+    def _not_found(self) -> PermissionDenied:
+        """Return the error for an unknown token, in Consul's words."""
+        if "" in self.bootstraps or self.modes[""].primary:
+            return PermissionDenied(NO_TOKEN)
+        return PermissionDenied(
+            "ACL system must be bootstrapped before making any requests that require "
+            f"authorization: {NO_TOKEN}"
+        )
+
+
+def _authorizer() -> Authorizer:
+    return quorum.lowlevel.attachment() or _UNATTACHED
+
+
+def _request_of(call: quorum.Call) -> Request:
+    return Request(call.method.__qualname__, call.arguments, call.host)
+
+
+def _changed(topic: str) -> int:
+    note_change(f"acl/{topic}")
+    return now().index
+
+
+def _replace(table: Table[str, Any], rows: Mapping[str, Any]) -> None:
+    """Write some rows, and remove those that are `None`."""
+    for key, row in rows.items():
+        if row is None:
+            table.pop(key)
+        else:
+            table.put(key, row)
+
+
+def _selected(rows: Mapping[str, Named], wanted: str) -> tuple[Named, ...]:
+    """Return all rows by ID, or the one with this ID or name."""
+    if wanted in rows:
+        return (rows[wanted],)
+    return tuple(row for _, row in sorted(rows.items()) if wanted in ("", row.name))
+
+
+def _linked(rows: Mapping[str, Named], links: Iterable[str], what: str) -> tuple[str, ...]:
+    """Return the IDs for IDs or names, without repetitions; refuse a text that is neither."""
+    ids = {row.name: key for key, row in rows.items()} | {key: key for key in rows}
+    for link in links:
+        if link not in ids:
+            raise _unknown(what, link)
+    return tuple(dict.fromkeys(ids[link] for link in links))
+
+
+def _check_row(rows: Mapping[str, Named], new: Named, cas: int | None, what: str) -> None:
+    """Refuse a row with another index than expected, or with the name of another one."""
+    check_cas(cas, rows.get(new.id), f"{what} %r", new.id)
+    if any(one.name == new.name and one.id != new.id for one in rows.values()):
+        raise Refused(
+            f"a {what} with name {new.name!r} already exists: choose another name",
+            Refusal.ID_TAKEN,
+        )
+
+
+def _unknown(what: str, id: str) -> Refused:
+    return Refused(f"{what} {id!r} does not exist", UNKNOWN_ACCESS)
+
+
+def _built_in(what: str) -> Refused:
+    return Refused(f"{what} cannot be changed or deleted", IS_BUILT_IN)

@@ -1,0 +1,159 @@
+"""The decision whether a token may do something: a pure function of its policies and the request.
+
+Of the rules about a resource the one with the exact name decides, else the one with the longest
+prefix, else the cluster's default. So `deny` on "a/" does not stop `write` on "a/b/". Where several
+policies have a rule for the same name, deny wins, then write, list, read (as in Consul,
+acl/policy_authorizer.go). The default never grants access to `acl`, which also covers snapshots:
+they contain every secret.
+
+Any other resource is a feature, whose names are compared as "gpus/w1". A rule about "gpus" alone
+covers all of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+from typing import Final
+
+from attrs import frozen
+
+from catalog._callers import Access, Need
+from catalog._registry.access.rules import NAMED, UNNAMED, Rule
+
+PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
+"""Of several rules for the same name the one that comes first here wins."""
+REMEMBERED_MAX: Final = 10_000
+"""The number of answers that `Permissions.allows` remembers."""
+
+REMEMBERED_CHARS_MAX: Final = 256
+"""The answers for longer names are not remembered: any caller can ask for a huge one."""
+
+
+@frozen
+class Grant:
+    """A rule, and the name of the policy that has it."""
+
+    rule: Rule
+    policy: str
+
+    def __str__(self) -> str:
+        return f"{self.rule} of policy {self.policy!r}"
+
+
+@frozen
+class Decision:
+    """The decision about a request, with its reason."""
+
+    allowed: bool
+    grant: Grant | None
+    """The rule that decided; `None`: no rule matches, so the cluster's default decided."""
+
+    def __str__(self) -> str:
+        verdict = "allowed" if self.allowed else "denied"
+        return f"{verdict} by {self.grant or 'the default policy'}"
+
+
+class Permissions:
+    """The combined permissions of a set of policies."""
+
+    def __init__(self, policies: Iterable[tuple[str, Iterable[Rule]]], default: Access) -> None:
+        """Take policies as pairs of a name and rules; `default` counts where no rule matches."""
+        self._default = default
+        self._exact: dict[tuple[str, str], Grant] = {}
+        self._prefixes: dict[tuple[str, str], Grant] = {}
+        for policy, rules in policies:
+            for rule in rules:
+                self._add(Grant(rule, policy))
+        self._lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
+        self._remembered: dict[tuple[str, Access, str], bool] = {}
+        self._reads_all: dict[str, bool] = {}
+
+    def _add(self, grant: Grant) -> None:
+        rule = grant.rule
+        whole_feature = rule.resource == "feature" and "/" not in rule.name
+        grants = self._prefixes if rule.prefix or whole_feature else self._exact
+        key = _key(rule.resource, rule.name)
+        if whole_feature and rule.prefix:
+            key = rule.resource, rule.name  # all features whose names begin like this
+        other = grants.setdefault(key, grant)
+        if PRECEDENCE.index(rule.access) < PRECEDENCE.index(other.rule.access):
+            grants[key] = grant
+
+    def missing(self, needs: Iterable[Need]) -> Need | None:
+        """Return the first permission that the holder lacks; `None`: the request is allowed."""
+        for need in needs:
+            usual = not need.below and self.allows(need.resource, need.access, need.name)
+            if not usual and not self.explain(need).allowed:
+                return need
+        return None
+
+    def explain(self, need: Need) -> Decision:
+        """Return the decision about one permission, with the rule that makes it."""
+        decide = self.decide_below if need.below else self.decide
+        decision = decide(need.resource, need.access, need.name)
+        if not decision.allowed and need.instead and (other := self.explain(need.instead)).allowed:
+            return other
+        return decision
+
+    def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
+        """Return whether `decide` allows it; the answer is remembered, for long lists."""
+        if len(name) > REMEMBERED_CHARS_MAX:
+            return self.decide(resource, wanted, name).allowed
+        question = resource, wanted, name
+        allowed = self._remembered.get(question)
+        if allowed is None:
+            if len(self._remembered) >= REMEMBERED_MAX:
+                self._remembered.clear()
+            allowed = self._remembered[question] = self.decide(resource, wanted, name).allowed
+        return allowed
+
+    def reads_all(self, resource: str) -> bool:
+        """Return true if no name of a resource is hidden; the answer is remembered."""
+        if resource not in self._reads_all:
+            self._reads_all[resource] = self.decide_below(resource, Access.READ, "").allowed
+        return self._reads_all[resource]
+
+    def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
+        """Decide about one name, or about a resource that has no names."""
+        resource, name = _key(resource, name)
+        grant = self._exact.get((resource, name)) or self._longest(resource, name)
+        return self._decided(resource, wanted, grant)
+
+    def _decided(self, resource: str, wanted: Access, grant: Grant | None) -> Decision:
+        if grant is not None:
+            access = grant.rule.access
+        else:
+            access = Access.DENY if resource == "acl" else self._default
+        return Decision(access.includes(wanted), grant)
+
+    def decide_below(self, resource: str, wanted: Access, prefix: str) -> Decision:
+        """Decide about all names that begin with a prefix: none of them may be denied."""
+        resource, prefix = _key(resource, prefix)
+        # A rule for exactly this name says nothing about longer names.
+        decision = self._decided(resource, wanted, self._longest(resource, prefix))
+        if decision.allowed:
+            for (kind, name), grant in chain(self._exact.items(), self._prefixes.items()):
+                below = kind == resource and name.startswith(prefix)
+                if below and not grant.rule.access.includes(wanted):
+                    return Decision(allowed=False, grant=grant)
+        return decision
+
+    def _longest(self, resource: str, name: str) -> Grant | None:
+        for length in self._lengths:
+            if length <= len(name):
+                grant = self._prefixes.get((resource, name[:length]))
+                if grant is not None:
+                    return grant
+        return None
+
+
+def _key(resource: str, name: str) -> tuple[str, str]:
+    """Return a resource and a name as they are compared with the rules."""
+    if resource == "service":
+        return resource, name.lower()  # in DNS, a service `WEB` is also found as `web`
+    if resource == "feature":
+        return resource, name if "/" in name else f"{name}/"
+    if resource in NAMED or resource in UNNAMED:
+        return resource, name
+    return "feature", f"{resource}/{name}"

@@ -1,0 +1,124 @@
+"""The rules of a policy, in Consul's policy language: HCL or JSON.
+
+    key_prefix "app/" { policy = "write" }      # a resource, the names that it is about, an access
+    service "web" { policy = "read" }
+    feature "gpus" { policy = "write" }         # a resource of a custom registry
+    operator = "read"                           # a resource without names
+
+A rule with a misspelt resource would silently allow or deny nothing, so unknown words are errors
+that name their line.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from attrs import frozen
+
+from catalog._callers import Access
+from catalog._registry.access.hcl import Setting, read_settings
+
+NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")
+"""Resources whose rules are about names, or about all names that begin with a prefix."""
+
+UNNAMED: Final = ("acl", "keyring", "mesh", "operator", "peering")
+"""Resources with one access for the whole cluster."""
+
+WITHOUT_EFFECT: Final = frozenset({"intentions", "sentinel"})
+"""Settings of Consul's service mesh and enterprise edition: accepted, and never asked for."""
+
+RULES_BYTES_MAX: Final = 64 * 1024
+"""The largest text of a policy in bytes; a thousand rules are about half of that."""
+
+
+@frozen
+class Rule:
+    """Grants or denies access to a name, or to all names that begin with a prefix."""
+
+    resource: str
+    """One of `NAMED` or `UNNAMED`."""
+    access: Access
+    name: str = ""
+    """Empty for `UNNAMED` resources."""
+    prefix: bool = False
+    """True if the rule is about all names that begin with `name`."""
+
+    def __str__(self) -> str:
+        if self.resource in UNNAMED:
+            return f'{self.resource} = "{self.access.value}"'
+        kind = f"{self.resource}_prefix" if self.prefix else self.resource
+        return f'{kind} {json.dumps(self.name)} {{ policy = "{self.access.value}" }}'
+
+
+class RulesError(ValueError):
+    """The text of a policy cannot be used. The policy was not stored."""
+
+
+def parse_rules(text: str) -> tuple[Rule, ...]:
+    """Return the rules in a policy's text.
+
+    Raises:
+        RulesError: the text is not HCL or JSON, or has an unknown word; the message names the line.
+
+    """
+    if len(text.encode()) > RULES_BYTES_MAX:
+        raise RulesError(f"the rules take more than {RULES_BYTES_MAX} bytes; split the policy")
+    try:
+        settings = read_settings(text)
+    except ValueError as error:
+        raise RulesError(str(error)) from None
+    _refuse_repeats(one for one in settings if one.name.lower() in UNNAMED)
+    return tuple(rule for setting in settings for rule in _rules(setting))
+
+
+def _refuse_repeats(settings: Iterable[Setting]) -> None:
+    """Refuse a name with two values; Consul silently uses the last one."""
+    values: dict[str, object] = {}
+    for one in settings:
+        if values.setdefault(one.name.lower(), one.value) != one.value:
+            raise RulesError(f"line {one.line}: {one.name!r} is given twice; keep one of them")
+
+
+def _rules(setting: Setting) -> Iterator[Rule]:
+    """Yield the rules of one top-level word, which may have several names."""
+    word, place = setting.name.lower(), f"line {setting.line}"
+    if word in UNNAMED:
+        if setting.value:
+            yield Rule(word, _access(setting, word))
+        return
+    resource = word.removesuffix("_prefix")
+    if resource not in NAMED:
+        known = ", ".join([*NAMED, *(f"{one}_prefix" for one in NAMED), *UNNAMED])
+        raise RulesError(f"{place}: {word!r} is not a resource; there are: {known}")
+    if isinstance(setting.value, str):
+        raise RulesError(f'{place}: write {word} "NAME" {{ policy = "read" }}')
+    for block in setting.value:
+        yield Rule(resource, _access(_policy(block, word), word), block.name, word != resource)
+
+
+def _policy(block: Setting, word: str) -> Setting:
+    """Return the setting `policy` of the block about a name."""
+    what = f"line {block.line}: {word} {block.name!r}"
+    inner = () if isinstance(block.value, str) else block.value
+    settings = [one for one in inner if one.name.lower() not in WITHOUT_EFFECT]
+    for one in settings:
+        if one.name.lower() != "policy":
+            raise RulesError(f"{what} has no setting {one.name!r}, only 'policy'")
+    if not settings:
+        raise RulesError(f'{what} needs a policy, such as policy = "read"')
+    _refuse_repeats(settings)
+    return settings[0]
+
+
+def _access(setting: Setting, word: str) -> Access:
+    levels = [
+        one.value for one in Access if one is not Access.LIST or word in ("key", "key_prefix")
+    ]
+    value = setting.value if isinstance(setting.value, str) else "{...}"
+    if value.lower() not in levels:
+        raise RulesError(
+            f"line {setting.line}: {value!r} is not a valid access to {word!r}: {', '.join(levels)}"
+        )
+    return Access(value.lower())

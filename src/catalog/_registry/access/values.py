@@ -1,0 +1,235 @@
+"""Tokens, policies and roles.
+
+A token is what a caller presents. It has policies, directly and through its roles. An identity
+stands for the usual policy of a service or a node. The authorizer decides with these values.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+from uuid import UUID
+
+from attrs import Attribute, field, frozen
+from attrs.validators import in_, instance_of, optional
+
+from catalog._callers import HIDDEN, WRITE, Access, Caller, Need
+from catalog._registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
+from catalog._unchecked import evolve_unchecked
+from catalog.limits import check_name, check_names, check_number, check_text, clip, seconds, strings
+
+NAME: Final = re.compile(r"(builtin/)?[A-Za-z0-9_-]{1,128}")
+"""Names of policies and roles, as in Consul."""
+DEFAULTS: Final = {"allow": Access.WRITE, "deny": Access.DENY}
+"""The access that `AccessConfig.default_policy` stands for."""
+
+
+def _check_id(_self: object, attribute: Attribute[Any], value: str) -> None:
+    try:
+        valid = len(value) == len(str(UUID(value)))
+    except (TypeError, ValueError, AttributeError):
+        valid = False
+    if not valid:
+        raise ValueError(f"{attribute.name} must be a UUID, not {value!r:.80}")
+
+
+def _check_policy_name(_self: object, _attribute: Attribute[Any], value: str) -> None:
+    if not isinstance(value, str) or not NAME.fullmatch(value):
+        raise ValueError(
+            f"a policy or role has a name of 1 to 128 letters, digits, '-' and '_', not "
+            f"{value!r:.200}"
+        )
+
+
+def _check_secret(self: object, attribute: Attribute[Any], value: str) -> None:
+    check_name(self, attribute, value)
+    if value == HIDDEN:
+        raise ValueError(f"{HIDDEN!r} stands for a secret that was not shown, and cannot be one")
+
+
+@frozen
+class Identity:
+    """The permissions that a service or a node needs, without a policy of its own."""
+
+    kind: str = field(validator=in_(("service", "node")))
+    """`service`: write this service and its sidecar, read all services and nodes.
+    `node`: write this node, read all services."""
+    name: str = field(validator=check_name)
+    datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
+    """The data centres in which the identity is valid; empty means all."""
+    templated: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """True if Consul's clients wrote it as a templated policy, and expect to read that."""
+
+    @property
+    def name_and_rules(self) -> tuple[str, tuple[Rule, ...]]:
+        """The rules of the identity, under a name for explanations."""
+        read, write = Access.READ, Access.WRITE
+        if self.kind == "service":
+            rules: tuple[Rule, ...] = (
+                Rule("service", write, self.name),
+                Rule("service", write, f"{self.name}-sidecar-proxy"),
+                Rule("service", read, prefix=True),
+                Rule("node", read, prefix=True),
+            )
+        else:
+            rules = (Rule("node", write, self.name), Rule("service", read, prefix=True))
+        return f"{self.kind} identity {self.name}", rules
+
+    @property
+    def policy(self) -> Policy:
+        """The policy that the identity stands for."""
+        return _policy("", *self.name_and_rules, self.datacenters)
+
+
+@frozen
+class Policy:
+    """Rules with a name."""
+
+    id: str = field(validator=_check_id)
+    name: str = field(validator=_check_policy_name)
+    text: str = field(default="", validator=check_text)
+    """The rules as they were written, in HCL or JSON."""
+    description: str = field(default="", converter=clip, validator=check_text)
+    datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
+    """The data centres in which the policy is valid; empty means all."""
+    rules: tuple[Rule, ...] = ()
+    """The rules in `text`. They are parsed once, so that all agents apply the same ones."""
+    create_index: int = 0
+    modify_index: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        # Encodings omit defaults, so with a default each reader would parse the text again.
+        if not self.rules:
+            object.__setattr__(self, "rules", parse_rules(self.text))
+
+
+def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]) -> Policy:
+    """Return a policy that is made of rules; nothing is parsed."""
+    usual = Policy(MANAGEMENT_ID, "x", rules=rules)
+    text = "\n".join(map(str, rules))
+    return evolve_unchecked(usual, id=id, name=name, text=text, datacenters=datacenters)
+
+
+def _everything(id: str, name: str, description: str, access: Access) -> Policy:
+    rules = (
+        *(Rule(resource, access, prefix=True) for resource in NAMED),
+        *(Rule(resource, access) for resource in UNNAMED),
+    )
+    return evolve_unchecked(_policy(id, name, rules, ()), description=description)
+
+
+RESERVED: Final = "00000000-0000-0000-0000-0000000000"
+"""The beginning of the IDs of built-in policies and tokens."""
+MANAGEMENT_ID: Final = f"{RESERVED}01"
+MANAGEMENT: Final = _everything(
+    MANAGEMENT_ID,
+    "global-management",
+    "Builtin Policy that grants unlimited access",
+    Access.WRITE,
+)
+READ_ONLY: Final = _everything(
+    f"{RESERVED}02",
+    "builtin/global-read-only",
+    "Builtin Policy that grants unlimited read-only access to all components",
+    Access.READ,
+)
+BUILT_IN: Final = {policy.id: policy for policy in (MANAGEMENT, READ_ONLY)}
+"""Policies that always exist; only their names and descriptions can be changed."""
+
+
+def _unique(value: Any) -> tuple[Any, ...]:
+    return tuple(dict.fromkeys(strings(value)))
+
+
+@frozen
+class AccessRole:
+    """A named set of policies and identities, for several tokens."""
+
+    id: str = field(validator=_check_id)
+    name: str = field(validator=_check_policy_name)
+    description: str = field(default="", converter=clip, validator=check_text)
+    policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
+    """IDs. A command may have names in their place."""
+    identities: tuple[Identity, ...] = field(default=(), converter=_unique)
+    create_index: int = 0
+    modify_index: int = 0
+
+
+@frozen
+class Token:
+    """An ACL token, which grants permissions to callers that present its secret."""
+
+    accessor: str = field(validator=_check_id)
+    """Identifies the token in lists, logs and errors. It gives no access."""
+    secret: str = field(repr=False, validator=_check_secret)
+    description: str = field(default="", converter=clip, validator=check_text)
+    policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
+    """See `AccessRole.policies`."""
+    roles: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
+    """IDs, like `policies`."""
+    identities: tuple[Identity, ...] = field(default=(), converter=_unique)
+    local: bool = field(default=False, validator=instance_of(bool))
+    """True if the token is only valid in the data centre that stores it."""
+    expires: float | None = field(default=None, converter=seconds, validator=optional(check_number))
+    """The time at which the token expires, in seconds since the epoch; `None`: never."""
+    created: float = 0.0
+    """The time of its creation, in seconds since the epoch."""
+    create_index: int = 0
+    modify_index: int = 0
+
+    def visible_to(self, caller: Caller) -> Token:
+        """Show the secret to its bearer, and to those who may write tokens."""
+        shown = self.accessor == caller.accessor or caller.may(Need("acl", WRITE))
+        return self if shown else evolve_unchecked(self, secret=HIDDEN)
+
+
+ANONYMOUS: Final = Token(f"{RESERVED}02", "anonymous", "Anonymous Token")
+"""The token of callers that present none."""
+
+
+@frozen
+class ResolvedToken:
+    """A token with everything that it is linked to."""
+
+    token: Token
+    policies: tuple[Policy, ...]
+    """Its own policies, those of its roles, and those of identities."""
+    roles: tuple[AccessRole, ...] = ()
+
+    def visible_to(self, caller: Caller) -> ResolvedToken:
+        """See `Caller.visible`."""
+        return evolve_unchecked(self, token=self.token.visible_to(caller))
+
+
+@frozen
+class Bearer:
+    """All that is needed to decide about the calls of one token, in one data centre."""
+
+    accessor: str
+    policies: tuple[tuple[str, tuple[Rule, ...]], ...] = ()
+    """The name and the rules of each policy and identity that is valid there."""
+    default: Access = Access.DENY
+    """The access where no rule matches."""
+    expires: float | None = None
+    """See `Token.expires`."""
+
+
+@frozen
+class Mode:
+    """The settings by which all servers of a data centre decide; see `AccessConfig`."""
+
+    default: Access
+    datacenter: str
+    report_only: bool = False
+    primary: str = ""
+    """The other data centre whose tokens this one has copied; empty: it has its own."""
+
+
+@frozen
+class AccessRows:
+    """The rows of all three tables, or changes to them. `None` stands for a row that has ended."""
+
+    tokens: Mapping[str, Token | None]
+    policies: Mapping[str, Policy | None]
+    roles: Mapping[str, AccessRole | None]

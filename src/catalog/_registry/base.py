@@ -1,0 +1,63 @@
+"""The base class of all registries: it has the tokens, and checks each caller by them."""
+
+from __future__ import annotations
+
+from functools import reduce
+
+from attrs import Factory, define
+
+import quorum
+from catalog._callers import Need, needs_of
+from catalog._registry.access.part import Tokens
+from catalog._registry.indexes import Indexes
+from catalog._registry.kept import Holders
+from catalog._registry.listing import TableListing
+from catalog._registry.settings import Settings
+from catalog._unchecked import validate
+from catalog.errors import PermissionDenied
+from quorum.batteries import Table
+
+
+@define
+class BaseRegistry(quorum.Guarded):
+    """A registry without services or keys. Derive from it, and add the parts that you want.
+
+    A method of the class, or of one of its parts, declares with `needs` who may call it.
+    """
+
+    tokens: Tokens = Factory(Tokens)
+    indexes: Indexes = Factory(Indexes)
+    settings: Settings = Factory(Settings)
+    holders: Holders = Factory(Holders)
+    listing: TableListing = Factory(TableListing)
+
+    def check_operator(self) -> None:
+        """Do nothing. Like a backup, this query needs a management token."""
+
+    def _allows(self, call: quorum.Call) -> bool:
+        owner = reduce(getattr, call.path, self)
+        if call.is_command and isinstance(owner, Table):
+            raise PermissionDenied("only the commands of a registry may write to its tables")
+        try:
+            validate(call.arguments)
+        except (TypeError, ValueError) as error:
+            raise PermissionDenied(f"an argument is invalid: {error}") from None
+        self.tokens._check(call, lambda: _needs_of(call, owner))  # noqa: SLF001 - hidden from clients
+        return True
+
+    def _checks_callers(self) -> bool:
+        return "" in self.tokens.modes
+
+    def _is_operator(self, caller: str) -> bool:
+        return self.tokens._may_manage(caller)  # noqa: SLF001 - hidden from clients
+
+    def _allows_operator(self, caller: str, host: str) -> bool:
+        self.tokens._check_operator(caller, host)  # noqa: SLF001 - hidden from clients
+        return True
+
+
+def _needs_of(call: quorum.Call, owner: object) -> list[Need]:
+    try:
+        return needs_of(call.method, owner, call.arguments)
+    except ValueError as error:  # the caller's mistake, which is no error in the server's log
+        raise PermissionDenied(f"an argument is invalid: {error}") from None

@@ -1,0 +1,129 @@
+"""The context of a running command or query: the caller, the moment and the other parts."""
+
+from __future__ import annotations
+
+import inspect
+from contextvars import ContextVar
+from typing import Any, Final, Generic, TypeVar
+
+import attrs
+from attrs import frozen
+
+import quorum
+from catalog._callers import Caller
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import ConfigError, Refusal, Refused
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+REACTION_DEPTH_MAX: Final = 32
+"""Reactions may cause further ones up to this depth. A `RecursionError` would stop all servers."""
+_DEPTH: Final = ContextVar("depth", default=0)
+
+
+@frozen
+class Reply(quorum.Immutable, Generic[T_co]):
+    """The result of a query that can block. Readers share it, so do not change its value."""
+
+    value: T_co
+    index: int
+    """Send the read again with `after=index` to wait for a change. It never decreases."""
+    age: float = 0.0
+    """Seconds since the value was last known to be current; 0: it is current."""
+    known_leader: bool = True
+    """True if the server was in contact with a leader."""
+    cached: bool = False
+    """True if the agent answered from its cache."""
+    filtered: bool = False
+    """True if the caller's token may not read the whole result."""
+    partial: bool = False
+    """True if the agent could not ask all sources, so that the result may lack values."""
+
+    def visible_to(self, caller: Caller) -> Reply[T_co]:
+        """See `Caller.visible`."""
+        value = caller.visible(self.value)
+        if value is self.value and not caller.filtered:
+            return self
+        return evolve_unchecked(self, value=value, filtered=self.filtered or caller.filtered)
+
+
+def registry() -> Any:
+    """Return the whole replicated object whose command or query is running."""
+    return quorum.current_call().root
+
+
+def caller() -> Caller:
+    """Return the permissions of the running call. In a command they are equal on all servers."""
+    call = quorum.current_call()
+    found: Caller = call.root.tokens._permissions_of(call.caller)  # noqa: SLF001 - hidden from clients
+    return found
+
+
+def now() -> quorum.Moment:
+    """Return the index and the cluster time of the running command."""
+    return quorum.current_call().at
+
+
+def reply(value: T, index: int) -> Reply[T]:
+    """Return the result of a query, without the parts that its caller may not read."""
+    floor = registry().indexes.floors.get("recovery") or 1
+    return Reply(value, max(index, floor)).visible_to(caller())
+
+
+def announce(event: str, *details: object) -> None:
+    """Call the method `_on_EVENT` of each part that has one, and then that of the registry.
+
+    So a part learns of the end of a session or a node within the same command, and the part that
+    announces it need not know the others. A part that an upgrade adds reacts only once all servers
+    have it.
+    """
+    call, depth = quorum.current_call(), _DEPTH.get()
+    if depth >= REACTION_DEPTH_MAX:
+        raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
+    names = [one.name for one in attrs.fields(type(call.root)) if one.name not in call.new_fields]
+    token = _DEPTH.set(depth + 1)
+    try:
+        for part in (*(getattr(call.root, name) for name in names), call.root):
+            if (react := getattr(part, f"_on_{event}", None)) is not None:
+                react(*details)
+    finally:
+        _DEPTH.reset(token)
+
+
+def check_reactions(whole: Any) -> None:
+    """Raise `ConfigError` if `announce` would call a method whose body does not run then."""
+    is_lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    for part in (*(getattr(whole, one.name) for one in attrs.fields(type(whole))), whole):
+        for name, method in inspect.getmembers(type(part)):
+            if name.startswith("_on_") and any(test(method) for test in is_lazy):
+                raise ConfigError(
+                    f"{type(part).__name__}.{name} would never run: a reaction is a part of a "
+                    f"command, so write it without `async` and `yield`"
+                )
+
+
+def written(new: T, old: Any) -> T:
+    """Return a row with the indexes that it gets in place of `old`, which may be `None`."""
+    index = now().index
+    created = index if old is None else old.create_index
+    return evolve_unchecked(new, create_index=created, modify_index=index)
+
+
+def check_cas(cas: int | None, old: Any, what: str, *names: str) -> None:
+    """Raise `Refused` if the row `old` (`None`: absent) has another index than `cas` expects.
+
+    `cas` (compare and set) is the modify index that the row must have, 0 if it must not exist, or
+    `None` to skip the comparison. `what` describes the row, with a `%r` for each of the names.
+    """
+    if cas is None:
+        return
+    found = 0 if old is None else old.modify_index
+    # `cas=0` demands a missing row, so it must not match a built-in row, whose index is 0.
+    if cas == found and (cas or old is None):
+        return
+    is_at = "does not exist" if old is None else f"is at index {found}"
+    raise Refused(
+        f"{what % names} {is_at}, and {cas} was expected: read it again and decide then",
+        Refusal.CONFLICT,
+    )

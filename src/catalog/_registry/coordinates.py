@@ -1,0 +1,115 @@
+"""The network coordinates of nodes (Vivaldi), which predict round trip times between them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import dist, inf
+from typing import Final, TypeVar
+
+from attrs import Factory, define, field, frozen
+
+import quorum
+import rumor
+from catalog._callers import WRITE, Caller, Need, needs
+from catalog._registry.calls import Reply, now, registry, reply
+from catalog._registry.indexes import index_of, note_change
+from catalog._registry.services.values import Instance, NodeCheck, NodeView
+from catalog.limits import check_name, check_number, check_optional_name, each_of
+from quorum.batteries import Table
+
+OnNode = TypeVar("OnNode", Instance, NodeView, NodeCheck)
+
+TOPIC: Final = "coordinates"
+COORDINATES_MAX: Final = 128
+"""The number of coordinates in a command."""
+COORDINATE_DIMENSIONS_MAX = 16
+check_numbers = each_of(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")
+
+
+def floats(value: Iterable[float]) -> tuple[float, ...]:
+    """Return several numbers as a tuple of floats."""
+    return tuple(
+        float(one) if isinstance(one, int) and not isinstance(one, bool) else one for one in value
+    )
+
+
+@frozen
+class Coordinate:
+    """The network coordinate of a node (Vivaldi), which predicts round trip times; in seconds."""
+
+    node: str = field(validator=check_name)
+    vector: tuple[float, ...] = field(converter=floats, validator=check_numbers)
+    error: float = field(default=1.5, validator=check_number)
+    adjustment: float = field(default=0.0, validator=check_number)
+    height: float = field(default=1e-5, validator=check_number)
+    segment: str = field(default="", validator=check_optional_name)
+
+    @classmethod
+    def of(cls, node: str, point: rumor.Coordinate) -> Coordinate:
+        """Return a coordinate of gossip as that of a node."""
+        return cls(node, point.vector, point.error, point.adjustment, point.height)
+
+    def distance(self, other: Coordinate) -> float:
+        """Estimate the round-trip time between two nodes in seconds.
+
+        `inf` if their coordinates cannot be compared: they have different segments or dimensions.
+        """
+        if self.node == other.node:
+            return 0.0
+        if self.segment != other.segment or len(self.vector) != len(other.vector):
+            return inf
+        raw = dist(self.vector, other.vector) + self.height + other.height
+        adjusted = raw + self.adjustment + other.adjustment
+        return adjusted if adjusted > 0 else raw
+
+    def visible_to(self, caller: Caller) -> Coordinate | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("node", self.node) else None
+
+
+@define
+class Coordinates:
+    """The part of a registry that has the coordinate of each node. It needs the part `services`."""
+
+    rows: Table[str, Coordinate] = Factory(Table)
+
+    @needs()
+    def find(self, node: str = "") -> Reply[tuple[Coordinate, ...]]:
+        """Return the coordinates of all nodes, sorted by name, or that of one node."""
+        if not node:
+            return reply(tuple(self.rows.scan().values()), index_of(TOPIC))
+        found = self.rows.get(registry().services._spelling(node))  # noqa: SLF001 - hidden from clients
+        return reply(() if found is None else (found,), index_of(TOPIC))
+
+    @needs(lambda _self, coordinates: [Need("node", WRITE, one.node) for one in coordinates])
+    @quorum.command
+    def update(self, coordinates: tuple[Coordinate, ...]) -> int:
+        """Store the coordinates of nodes; unknown nodes are left out. Return the index."""
+        if not 0 < (count := len(coordinates)) <= COORDINATES_MAX:
+            raise ValueError(f"a command has 1 to {COORDINATES_MAX} coordinates, not {count}")
+        for one in coordinates:
+            if one.node in registry().services.node_rows and one != self.rows.get(one.node):
+                self.rows.put(one.node, one)
+                note_change(TOPIC)
+        return now().index
+
+    def _on_node_removed(self, name: str) -> None:
+        if self.rows.pop(name) is not None:
+            note_change(TOPIC)
+
+
+def nearest_first(found: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
+    """Sort values by the distance of their nodes from the node `near`, in a query or a command.
+
+    Nodes without a coordinate come last, in their order. Coordinates change all the time, so they
+    are not meant to move the index of a result.
+    """
+    part: Coordinates | None = getattr(registry(), "coordinates", None) if near else None
+    if part is None or (here := part.rows.get(near)) is None:
+        return tuple(found)
+
+    def distance(one: OnNode) -> float:
+        there = part.rows.get(one.node.name)
+        return inf if there is None else here.distance(there)
+
+    return tuple(sorted(found, key=distance))

@@ -1,0 +1,80 @@
+"""The index of the last change of each topic, such as one service or one folder of keys.
+
+A blocking query returns when the index of its result has risen. A row has its own `modify_index`,
+but a result can also change because a row has gone. So commands note each topic that they change,
+and queries return the index of their topic:
+
+    note_change("service/web")          # in a command
+    reply(instances, index_of("service/web"))   # in a query
+"""
+
+from __future__ import annotations
+
+from typing import Final
+from zlib import crc32
+
+from attrs import Factory, define
+
+import quorum
+from catalog._callers import needs
+from catalog._registry.calls import now, registry
+from quorum.batteries import Table
+
+GRAVES: Final = 1024
+"""Topics that have ended share so many indexes, so that they need no memory of their own. The end
+of one wakes the readers of one in so many other missing topics."""
+
+ANYTHING: Final = ""
+"""The topic of all changes."""
+
+
+@define
+class Indexes:
+    """The part of a registry that has the indexes of topics."""
+
+    changed: Table[str, int] = Factory(Table)
+    ended: Table[int, int] = Factory(Table)
+    floors: Table[str, int] = Factory(Table)
+    """Has the index of the last recovery, below which no reply is."""
+
+    @needs()
+    def latest(self) -> int:
+        """Return the index of the last change of any topic."""
+        return self.changed.get(ANYTHING) or 0
+
+    @needs()
+    def is_unknown(self, index: int) -> bool:
+        """Return true if no command has had this index. One that changes nothing has one, too."""
+        return index > max(quorum.current_call().last_index, self.latest())
+
+    def _after_recovery(self, at: quorum.Moment) -> None:
+        """A reader may have seen changes that are lost, so none of its indexes may look current."""
+        self.floors.put("recovery", at.index)
+        self.changed.put(ANYTHING, at.index)
+
+
+def note_change(*topics: str) -> None:
+    """Give these topics the index of the running command."""
+    changed, index = registry().indexes.changed, now().index
+    for topic in (*topics, ANYTHING):
+        if changed.get(topic) != index:
+            changed.put(topic, index)
+
+
+def note_end(topic: str) -> None:
+    """Note that the running command has removed the last row of a topic."""
+    indexes: Indexes = registry().indexes
+    indexes.changed.pop(topic)
+    indexes.ended.put(_grave_of(topic), now().index)
+    note_change()
+
+
+def index_of(topic: str) -> int:
+    """Return the index of a topic's last change. It never decreases, also if the topic ends."""
+    indexes: Indexes = registry().indexes
+    index = indexes.changed.get(topic) or indexes.ended.get(_grave_of(topic)) or 1
+    return max(index, indexes.floors.get("recovery") or 1)
+
+
+def _grave_of(topic: str) -> int:
+    return crc32(topic.encode()) % GRAVES

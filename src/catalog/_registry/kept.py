@@ -1,0 +1,210 @@
+"""Rows that end with their process; `catalog._client.keep` is the side of that process.
+
+    @define
+    class Gpus(BaseRegistry):
+        workers: KeptTable[Worker] = Factory(KeptTable)
+
+        @quorum.command
+        def offer(self, worker: Worker, holder: Holder) -> None:
+            self.workers.hold(worker.name, worker, holder, ttl=10)
+
+    async with catalog.keep(Gpus.offer, Worker("w1", "h100")): ...
+
+Each block has a *hold* on its row, which ends with the block, or when it is not renewed. A row is
+removed with its last hold. The writes of others renew nothing, or else they would keep the row of a
+dead process alive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, Generic, TypeVar
+
+import attrs
+from attrs import Factory, define, frozen
+
+import quorum
+from catalog._callers import MANAGE, Need, needs
+from catalog._registry.calls import announce, registry
+from catalog._registry.timers import Timers, end_due
+from catalog.errors import Refusal, Refused
+from quorum.batteries import Table
+
+Row = TypeVar("Row")
+
+NOT_HELD: Final = "not held"
+"""The code of the refusal for a change of a row that is gone, or that its block has lost."""
+
+
+@frozen
+class Holder:
+    """A block of `keep`. Your command gets it after the row, and passes it to `KeptTable.hold`."""
+
+    id: str
+    """A random secret, which is the permission to renew and to release the hold."""
+    exclusive: bool = False
+    attempt: int = 0
+    """Counts the block's writes, so that a delayed one cannot undo a later one."""
+    begins: bool = True
+    """False if the block believes that it has its hold. It must learn if that is not so."""
+
+
+@frozen
+class Hold:
+    """The claim of one block to a row."""
+
+    key: str
+    ttl: float
+    holder: Holder
+
+    @property
+    def fingerprint(self) -> str:
+        """Identifies the hold to its rivals, who must not learn the holder's secret."""
+        return quorum.caller_of(self.holder.id)
+
+
+class RowHeld(Refused):
+    """Another block has the row, and one of the two is exclusive."""
+
+    def __init__(self, key: str, rival: str) -> None:
+        super().__init__(f"row {key!r} has another holder", "held")
+        self.rival = rival
+
+
+@define
+class KeptTable(quorum.lowlevel.Expiring, Generic[Row]):
+    """Immutable rows by a text key, each of which is removed unless it is renewed.
+
+    To react to each removal within the same command, also after an expiry or the end of a block,
+    give the registry or one of its parts a method `_on_row_removed(self, table, row)`.
+    """
+
+    rows: Table[str, Row] = Factory(Table)
+    """For reading only."""
+    holds: Table[str, Hold] = Factory(Table)
+    timers: Timers = Factory(Timers)
+
+    def get(self, key: str) -> Row | None:
+        """See `Table.get`."""
+        return self.rows.get(key)
+
+    def where(self, attribute: str, value: Any) -> dict[str, Row]:
+        """See `Table.where`."""
+        return self.rows.where(attribute, value)
+
+    def scan(self) -> dict[str, Row]:
+        """Return all rows, sorted by their keys."""
+        return self.rows.scan()
+
+    def hold(self, key: str, row: Row, holder: Holder, *, ttl: float) -> None:
+        """Write the row of a `keep` block. It expires `ttl` seconds after the last renewal."""
+        if not ttl > 0:
+            raise ValueError(f"the ttl of row {key!r} must be seconds above 0, not {ttl}")
+        own = self.holds.get(holder.id)
+        if own is None and not holder.begins:
+            raise Refused(f"row {key!r} has expired, or a command has removed it", NOT_HELD)
+        if own is not None and own.key != key:
+            raise ValueError(f"this block keeps row {own.key!r}; open another one for {key!r}")
+        if own is not None and own.holder.attempt > holder.attempt:
+            raise Refused(f"the block has written row {key!r} again since", Refusal.CONFLICT)
+        for rival, other in self.holds.where("key", key).items():
+            if rival != holder.id and (holder.exclusive or other.holder.exclusive):
+                raise RowHeld(key, other.fingerprint)
+        self.rows.put(key, row)
+        # A block counts on the time with which it has begun.
+        hold = Hold(key, float(ttl) if own is None or holder.begins else own.ttl, holder)
+        self.holds.put(holder.id, hold)
+        self.timers.start_lease(holder.id, hold.ttl)
+
+    def put(self, key: str, row: Row, *, ttl: float | None = None) -> None:
+        """Change a row without extending its life; raise `Refused` if it is gone.
+
+        With `ttl`, write a row that needs no block. It stays for so many seconds after the last
+        such call; `math.inf`: for ever.
+        """
+        if ttl is not None:
+            self.hold(key, row, Holder(_NO_BLOCK + key), ttl=ttl)
+        elif key in self.rows:
+            self.rows.put(key, row)
+        else:
+            raise Refused(f"there is no row {key!r}, and only `keep` can create it", NOT_HELD)
+
+    @quorum.command
+    def pop(self, key: str) -> Row | None:
+        """Remove a row, and return it. A block that still runs learns that at its next renewal."""
+        for holder in self.holds.where("key", key):
+            self.holds.pop(holder)
+            self.timers.stop(holder)
+        if (row := self.rows.pop(key)) is not None:
+            announce("row_removed", self, row)
+        return row
+
+    def next_expiry(self) -> float | None:
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
+        return self.timers.earliest()
+
+    def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
+        end_due(self.timers, self._end_hold, lambda holder: f"row {self.holds[holder].key!r}")
+
+    def _end_hold(self, holder: str) -> None:
+        if (hold := self.holds.get(holder)) is None:
+            return
+        if len(self.holds.where("key", hold.key)) == 1:
+            self.pop(hold.key)
+        else:
+            self.holds.pop(holder)
+            self.timers.stop(holder)
+
+
+_NO_BLOCK: Final = "row "
+"""Begins the ID of the hold that `put` takes. It is no secret, so `Holders` does not accept it."""
+
+
+@define
+class Holders:
+    """The part of a registry by which blocks reach their holds, in whichever table these are."""
+
+    @needs()
+    def find(self, holder: str) -> Hold | None:
+        """Return the hold of a block, or `None` if it has none."""
+        return next((table.holds[holder] for table in _tables_of(holder)), None)
+
+    @needs()
+    def exists(self, fingerprint: str) -> bool:
+        """Return true while the hold that a `RowHeld` names has not ended."""
+        tables = _kept_tables(registry())
+        return any(table.holds.where("fingerprint", fingerprint) for table in tables)
+
+    def _needs_to_change(self, holder: str) -> list[Need]:
+        """The secret of a hold is enough. Without one, anybody could fill the log."""
+        return [] if _tables_of(holder) else [MANAGE]
+
+    @needs(_needs_to_change)
+    @quorum.command
+    def renew(self, holder: str) -> bool:
+        """Give a hold its whole time again; return false if it has ended."""
+        tables = _tables_of(holder)
+        for table in tables:
+            table.timers.start_lease(holder, table.holds[holder].ttl)
+        return bool(tables)
+
+    @needs(_needs_to_change)
+    @quorum.command
+    def release(self, holder: str) -> None:
+        """End a hold, and remove its row unless another block shares that."""
+        for table in _tables_of(holder):
+            table._end_hold(holder)  # noqa: SLF001 - hidden from clients
+
+
+def _tables_of(holder: str) -> list[KeptTable[Any]]:
+    """Return the tables in which a block has a hold; usually that is one."""
+    tables = () if holder.startswith(_NO_BLOCK) else _kept_tables(registry())
+    return [table for table in tables if holder in table.holds]
+
+
+def _kept_tables(part: Any) -> Iterator[KeptTable[Any]]:
+    if isinstance(part, KeptTable):
+        yield part
+    elif not isinstance(part, Table | Timers) and attrs.has(type(part)):
+        for field in attrs.fields(type(part)):
+            yield from _kept_tables(getattr(part, field.name))

@@ -1,0 +1,247 @@
+"""Keys with values, and the locks that sessions hold on them.
+
+**Indexes.** Readers wait for the index of a key or of a prefix to grow. So a deletion must raise an
+index as well: it leaves a *tombstone*. When there are too many, the older half is swept away, and
+the highest index among them is the minimum of all absent keys and all prefixes from then on. So an
+index never decreases, unlike in Consul; a reader may get one answer without news.
+
+**Locks.** Any session can acquire a key without a holder. This increases the key's lock index,
+which is part of the fencing token. Tombstones keep the lock index too, and a sweep keeps the
+highest. So a key that is created again continues to count, and no token is ever repeated.
+
+**Lock-delays.** When a session ends without a release, its owner may not know that it has lost its
+locks. So no session can acquire them until the lock-delay is over (Chubby, Burrows 2006, section
+2.4). Consul loses this delay with a restart or a new leader; here it is replicated.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import Factory, define, frozen
+
+import quorum
+from catalog._callers import READ, WRITE, Need, needs
+from catalog._registry.calls import Reply, announce, check_cas, now, reply
+from catalog._registry.indexes import index_of, note_change
+from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write
+from catalog._registry.sessions.part import require_session
+from catalog._registry.sessions.values import Behaviour, SessionRecord
+from catalog._registry.timers import Timers
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import Refused
+from quorum.batteries import Table
+
+# The codes of refusals.
+UNKNOWN_KEY: Final = "unknown key"
+"""The key does not exist."""
+LOCKED: Final = "locked"
+"""Another session holds the key."""
+LOCK_DELAYED: Final = "lock delayed"
+"""The lock-delay of the last holder's session is not over."""
+NOT_HOLDER: Final = "not the holder"
+"""The session does not hold the key."""
+
+TOMBSTONES_MAX: Final = 4096  # part of the replicated behaviour: it must not change
+"""More tombstones would mean fewer answers without news, and slower lists."""
+
+ANY_KEY: Final = "keys"
+"""The topic of all changes of keys."""
+
+
+@frozen
+class Tombstone:
+    """The remains of a deleted key, or the highest numbers of many."""
+
+    index: int = 0
+    """The index of the deletion."""
+    lock_index: int = 0
+
+
+@define
+class Keys(quorum.lowlevel.Expiring):
+    """The part of a registry that has the keys. It needs the part `sessions` for locks."""
+
+    entries: Table[str, KeyValue] = Factory(Table)
+    tombstones: Table[str, Tombstone] = Factory(Table)
+    floors: Table[str, Tombstone] = Factory(Table)
+    """Stands in for the tombstones that were "swept", and for the history that was "lost"."""
+    delays: Timers = Factory(Timers)
+
+    @needs(lambda _self, key: Need("key", READ, key))
+    def get(self, key: str) -> Reply[KeyValue | None]:
+        """Return a key with its value. Writes to other keys do not raise the index."""
+        check_key(key)
+        if (entry := self.entries.get(key)) is not None:
+            return reply(entry, entry.modify_index)
+        return reply(None, (self.tombstones.get(key) or self._floor("swept")).index)
+
+    @needs()
+    def items(self, prefix: str = "") -> Reply[tuple[KeyValue, ...]]:
+        """Return the keys that start with a prefix, with their values, sorted.
+
+        Where there is no key, a change to any key answers a reader that waits: Consul's clients
+        poll several prefixes in turn, and would see changes late if an empty one took its timeout.
+        """
+        found, index = self._under(prefix)
+        return reply(found, index if found else max(index, index_of(ANY_KEY)))
+
+    @needs()
+    def names(self, prefix: str = "", separator: str = "") -> Reply[tuple[str, ...]]:
+        """Like `items`, without the values.
+
+        With a separator, each key ends at the first one after the prefix, and is returned once.
+        """
+        found = self.items(prefix)
+        names = [entry.key for entry in found.value]
+        if separator:
+            parts = (name.removeprefix(prefix).partition(separator) for name in names)
+            names = list(dict.fromkeys(prefix + name + end for name, end, _ in parts))
+        return Reply(tuple(names), found.index, filtered=found.filtered)
+
+    @needs(lambda _self, prefix: Need("key", READ, prefix, below=True))
+    def tree(self, prefix: str) -> Reply[tuple[KeyValue, ...]]:
+        """Like `items`, for subscribers: nothing is hidden, and other keys never wake them."""
+        return reply(*self._under(prefix))
+
+    @needs(lambda _self, key: Need("key", WRITE, key))
+    def is_delayed(self, key: str) -> bool:
+        """Return true during the lock-delay of a key."""
+        return key in self.delays.by_name
+
+    @needs(lambda _self, key: Need("key", WRITE, key))
+    @quorum.command
+    def put(self, key: str, value: bytes, flags: int = 0, cas: int | None = None) -> int:
+        """Write a key; its holder stays the same. Return the index of the command."""
+        check_write(key, value, flags, cas)
+        old = self.entries.get(key)
+        check_cas(cas, old, "key %r", key)
+        self._write(key, value, flags, "" if old is None else old.session)
+        return now().index
+
+    @needs(lambda _self, key, recurse: Need("key", WRITE, key, below=recurse))
+    @quorum.command
+    def delete(self, key: str, cas: int | None = None, *, recurse: bool = False) -> int:
+        """Delete a key, or all keys that start with it; unknown keys are not an error."""
+        check_deletion(key, cas, recurse=recurse)
+        if recurse:
+            self._remove(list(self.entries.starting_with(key).values()))
+        elif (old := self.entries.get(key)) is not None:
+            check_cas(cas, old, "key %r", key)
+            self._remove([old])
+        return now().index
+
+    @needs(lambda _self, key: Need("key", WRITE, key))
+    @quorum.command
+    def acquire(self, key: str, value: bytes, session: str, flags: int = 0) -> KeyValue:
+        """Write a key and hold it, if no other session does. Return it without its value."""
+        check_write(key, value, flags)
+        require_session(session)
+        old = self.entries.get(key)
+        if old is None or old.session != session:
+            self._require_free(key, old)
+        return evolve_unchecked(self._write(key, value, flags, session), value=b"")
+
+    @needs(lambda _self, key: Need("key", WRITE, key))
+    @quorum.command
+    def release(self, key: str, value: bytes, session: str, flags: int = 0) -> int:
+        """Write a key that the session holds, and release it without a lock-delay."""
+        check_write(key, value, flags)
+        require_holder(key, self.entries.get(key), session)
+        self._write(key, value, flags, "")
+        return now().index
+
+    def next_expiry(self) -> float | None:
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
+        return self.delays.earliest()
+
+    def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
+        self.delays.take_due()
+
+    def _on_session_ended(self, session: SessionRecord) -> None:
+        held = list(self.entries.where("session", session.id).values())
+        for entry in held:
+            if session.lock_delay:
+                self.delays.start(entry.key, session.lock_delay)
+            if session.behaviour is Behaviour.RELEASE:
+                self._write(entry.key, entry.value, entry.flags, "")
+        if session.behaviour is Behaviour.DELETE:
+            self._remove(held)
+
+    def _after_recovery(self, at: quorum.Moment) -> None:
+        """Let lock indexes leap over those that the former cluster gave out after its backup."""
+        self.floors.put("lost", Tombstone(at.index, at.index))
+
+    def _under(self, prefix: str) -> tuple[tuple[KeyValue, ...], int]:
+        """Return the keys under a prefix, and the index of the last change there."""
+        found = tuple(self.entries.starting_with(prefix).values())
+        gone = (self._floor("swept"), *self.tombstones.starting_with(prefix).values())
+        return found, max([one.modify_index for one in found] + [one.index for one in gone])
+
+    def _floor(self, name: str) -> Tombstone:
+        return self.floors.get(name) or Tombstone()
+
+    def _require_free(self, key: str, entry: KeyValue | None) -> None:
+        if entry is not None and entry.session:
+            raise Refused(
+                f"key {key!r} is held by session {entry.session!r}: wait until it changes, then "
+                f"try again",
+                LOCKED,
+            )
+        if (delay := self.delays.by_name.get(key)) is not None and delay.due > now().time:
+            raise Refused(
+                f"the session that held key {key!r} ended, and its lock-delay lasts for another "
+                f"{1000 * (delay.due - now().time):.0f} ms: try again then",
+                LOCK_DELAYED,
+            )
+
+    def _write(self, key: str, value: bytes, flags: int, session: str) -> KeyValue:
+        """Write a key, unless that changes nothing. A new holder gets a new lock index."""
+        created = index = now().index
+        if (old := self.entries.get(key)) is None:
+            tombstone = self.tombstones.pop(key)
+            lock = 0 if tombstone is None else tombstone.lock_index
+        elif (value, flags, session) == (old.value, old.flags, old.session):
+            return old
+        else:
+            created, lock = old.create_index, old.lock_index
+        if session and (old is None or old.session != session):
+            lock = max(lock or self._floor("swept").lock_index, self._floor("lost").lock_index) + 1
+        new = KeyValue(key, value, flags, created, index, lock, session)
+        self.entries.put(key, new)
+        if session != (former := "" if old is None else old.session):
+            announce("holder_changed", key, former, session)
+        note_change(ANY_KEY)
+        return new
+
+    def _remove(self, entries: list[KeyValue]) -> None:
+        """Delete keys, and leave their tombstones."""
+        for entry in reversed(entries):  # a sorted list shrinks fastest from its end
+            self.entries.pop(entry.key)
+            if entry.session:
+                announce("holder_changed", entry.key, entry.session, "")
+        graves = {entry.key: Tombstone(now().index, entry.lock_index) for entry in entries}
+        if len(self.tombstones) + len(graves) > TOMBSTONES_MAX:
+            self._sweep(graves)
+        for key, tombstone in graves.items():
+            self.tombstones.put(key, tombstone)
+        if entries:
+            note_change(ANY_KEY)
+
+    def _sweep(self, new: dict[str, Tombstone]) -> None:
+        """Forget the oldest of the stored and the new tombstones. That wakes many readers."""
+        by_age = sorted((self.tombstones.scan() | new).items(), key=lambda one: one[1].index)
+        swept = dict(by_age[: -TOMBSTONES_MAX // 2])
+        for key in swept:
+            if new.pop(key, None) is None:
+                self.tombstones.pop(key)
+        gone = (self._floor("swept"), *swept.values())
+        floor = Tombstone(max(one.index for one in gone), max(one.lock_index for one in gone))
+        self.floors.put("swept", floor)
+
+
+def require_holder(key: str, entry: KeyValue | None, session: str) -> KeyValue:
+    """Return the entry of a key; raise `Refused` unless this session holds it."""
+    if entry is None or not session or entry.session != session:
+        raise Refused(f"key {key!r} is not held by session {session!r}", NOT_HOLDER)
+    return entry

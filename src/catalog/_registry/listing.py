@@ -1,0 +1,108 @@
+"""The tables of an application, for programs that do not have its classes, such as `catalog table`.
+
+A management token may read all their rows. Any other caller sees a row only if its class has a
+method `visible_to`, and that shows it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
+
+import attrs
+import cbor2
+from attrs import define, frozen
+
+import quorum
+from catalog._callers import MANAGE, needs
+from catalog._registry.calls import caller, registry
+from catalog._registry.kept import KeptTable
+from catalog.errors import Refused
+from quorum.batteries import Table
+
+UNKNOWN_TABLE: Final = "unknown table"
+"""The registry has no table with this name."""
+
+
+@frozen
+class TableSummary:
+    """A table of an application."""
+
+    name: str
+    """The fields that lead to it, joined by dots."""
+    feature: str
+    """The class that has it."""
+    rows: int
+    """The number of rows that the caller may read."""
+    indexes: tuple[str, ...]
+    """The fields of its rows."""
+
+
+class _Found(NamedTuple):
+    name: str
+    owner: type
+    row_type: Any
+    table: Table[Any, Any] | KeptTable[Any]
+
+
+@define
+class TableListing:
+    """The part of a registry that shows the others, except those with a true `is_built_in`."""
+
+    @needs()
+    def tables(self) -> tuple[TableSummary, ...]:
+        """List the tables that the caller may read."""
+        return tuple(
+            TableSummary(one.name, one.owner.__name__, len(rows), _fields_of(one.row_type))
+            for one in _tables_of(registry())
+            if (rows := _visible_rows(one)) is not None
+        )
+
+    @needs()
+    def rows(self, name: str, field: str = "", value: str = "") -> dict[str, bytes]:
+        """Return the rows as CBOR by their keys; with `field`, those that have this value there."""
+        found = next((one for one in _tables_of(registry()) if one.name == name), None)
+        if found is None or (rows := _visible_rows(found)) is None:
+            raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
+        if field not in ("", "key", *_fields_of(found.row_type)):
+            raise ValueError(f"table {name!r} has no field {field!r}")
+        form = quorum.Form(found.row_type)
+        return {
+            str(key): cbor2.dumps(form.plain(row))
+            for key, row in rows.items()
+            if not field or _matches(key if field == "key" else getattr(row, field), value)
+        }
+
+
+def _tables_of(part: object, prefix: str = "") -> Iterator[_Found]:
+    kind = type(part)
+    if kind.__module__.startswith(("catalog.", "quorum.")) or getattr(kind, "is_built_in", False):
+        return
+    for name in _fields_of(kind):
+        if isinstance(value := getattr(part, name), Table | KeptTable):
+            *_, row_type = Any, *get_args(get_type_hints(kind)[name])
+            yield _Found(prefix + name, kind, row_type, value)
+        else:
+            yield from _tables_of(value, f"{prefix}{name}.")
+
+
+def _visible_rows(found: _Found) -> dict[Any, Any] | None:
+    """Return the rows that the caller may read; `None` if it may not even know of the table."""
+    reader, rows = caller(), found.table.scan()
+    if reader.may(MANAGE):
+        return rows
+    shown = {key: reader.visible(row) for key, row in rows.items() if hasattr(row, "visible_to")}
+    return {key: row for key, row in shown.items() if row is not None} or None
+
+
+def _fields_of(kind: Any) -> tuple[str, ...]:
+    if attrs.has(kind):
+        return tuple(attrs.fields_dict(kind))
+    is_record = dataclasses.is_dataclass(kind)
+    return tuple(one.name for one in dataclasses.fields(kind)) if is_record else ()
+
+
+def _matches(found: object, wanted: str) -> bool:
+    members = found if isinstance(found, tuple | frozenset) else ()
+    return wanted in map(str, (found, *members))

@@ -1,0 +1,99 @@
+"""The limits of nodes, services and checks, with the validators that apply them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from attrs import Attribute
+
+from catalog.limits import (
+    NAME_CHARS_MAX,
+    check_optional_name,
+    check_text,
+    field_name,
+    integer_range,
+    text_line,
+)
+from quorumkit._addresses import WILDCARDS
+
+SERVICE_ID_CHARS_MAX = NAME_CHARS_MAX - 64
+"""Length of a service's ID. The IDs of its checks contain it, and must be valid IDs as well."""
+URL_CHARS_MAX = 8192
+TAGS_MAX = 1024
+TAGS_CHARS_MAX = 64 * 1024
+"""Length of all tags of one service together: a single tag may be a long routing rule."""
+EXTENSIONS_MAX = 16
+EXTENSIONS_CHARS_MAX = 64 * 1024
+"""Length of all extensions of one value together, see `catalog.Service`."""
+CHECKS_MAX = 64
+"""Checks of one service."""
+WEIGHT_MAX = 65535
+"""The weight of an SRV record has 16 bits."""
+LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
+"""A part of a name in DNS that all resolvers accept."""
+
+
+def is_host_name(name: str) -> bool:
+    """Return whether all resolvers can look up a name; registered names may have any text."""
+    return all(map(LABEL.fullmatch, name.split(".")))
+
+
+check_service_id = text_line(SERVICE_ID_CHARS_MAX)
+check_url = text_line(URL_CHARS_MAX)
+
+
+def check_address(self: object, attribute: Attribute[Any], value: object) -> None:
+    """Refuse addresses to which others cannot connect; the empty string is accepted."""
+    check_optional_name(self, attribute, value)
+    if value in WILDCARDS:
+        raise ValueError(
+            f"{field_name(self, attribute)} {value!r} is an address to listen on, not one to "
+            f"connect to; give the address that others reach"
+        )
+
+
+def check_port(self: object, attribute: Attribute[Any], value: object) -> None:
+    """Refuse invalid port numbers; 0 means that there is no port."""
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise TypeError(f"{field_name(self, attribute)} must be an int, not {value!r}")
+    if not 0 <= value <= 65535:
+        raise ValueError(f"{field_name(self, attribute)} must be 0 (none) to 65535, not {value}")
+
+
+check_weight = integer_range(0, WEIGHT_MAX, f"0 to {WEIGHT_MAX}")
+check_threshold = integer_range(1, 1000, "a count of 1 to 1000")
+
+
+def check_tags(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
+    """Refuse more tags than `TAGS_MAX`, or longer ones than `TAGS_CHARS_MAX` together."""
+    if len(value) > TAGS_MAX:
+        raise ValueError(f"{field_name(self, attribute)}: {len(value)} tags, at most {TAGS_MAX}")
+    size = 0
+    for tag in value:
+        check_text(self, attribute, tag)
+        size += len(str(tag))
+    if size > TAGS_CHARS_MAX:
+        raise ValueError(
+            f"{field_name(self, attribute)} has {size} characters in all tags together, at most "
+            f"{TAGS_CHARS_MAX} are allowed"
+        )
+
+
+def check_extensions(
+    self: object, attribute: Attribute[Any], value: Mapping[object, object]
+) -> None:
+    """Refuse extensions that are too large, or not a mapping of str to str."""
+    if not value:
+        return
+    where = field_name(self, attribute)
+    if len(value) > EXTENSIONS_MAX:
+        raise ValueError(f"{where} has {len(value)} entries, at most {EXTENSIONS_MAX} are allowed")
+    size = 0
+    for key, text in value.items():
+        check_text(self, attribute, key)
+        check_text(self, attribute, text)
+        size += len(str(text))
+    if size > EXTENSIONS_CHARS_MAX:
+        raise ValueError(f"{where} has {size} characters, at most {EXTENSIONS_CHARS_MAX}")

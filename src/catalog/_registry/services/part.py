@@ -1,0 +1,508 @@
+"""The commands and queries about nodes, services and checks.
+
+Each command returns its index. With `cas` it is refused unless the node, service or check itself
+has this modify index; see `check_cas`. A token with write access to a node may also remove what is
+registered on it: so a service can be removed after its own token has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, TypeAlias
+
+from attrs import define
+
+import quorum
+from catalog._callers import WRITE, Caller, Need, needs
+from catalog._registry.calls import Reply, caller, check_cas, now, reply
+from catalog._registry.coordinates import nearest_first
+from catalog._registry.indexes import index_of
+from catalog._registry.services.checks import GOSSIP_CHECK, Status
+from catalog._registry.services.tables import (
+    DEFINITIONS,
+    NODES,
+    STATUSES,
+    InstanceRow,
+    NodeRow,
+    Owner,
+    ServiceTables,
+    node_topic,
+    service_topic,
+)
+from catalog._registry.services.values import (
+    ALIVE,
+    RAFT,
+    CheckState,
+    Instance,
+    Node,
+    NodeCheck,
+    NodeView,
+    Service,
+    View,
+)
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import Refusal, Refused
+
+UNKNOWN_NODE: Final = "unknown node"
+"""The node is not in the catalog."""
+UNKNOWN_SERVICE: Final = "unknown service"
+UNKNOWN_CHECK: Final = "unknown check"
+CHECK_TAKEN: Final = "check id taken"
+"""The codes of refusals; the last means that the node has another check with this ID."""
+
+_SERVICE: Final = "service %r on node %r"
+_CHECK: Final = "check %r on node %r"
+
+Pairs: TypeAlias = tuple[tuple[str, str], ...]
+"""Metadata that a node must have. Unlike a mapping, it can be the argument of a shared query."""
+Tags: TypeAlias = dict[str, tuple[str, ...]]
+"""The tags of each service, by each spelling of its name. Both are sorted."""
+
+
+@define(slots=False)
+class Services(ServiceTables):
+    """The part of a registry that knows where services run, and whether they work."""
+
+    # Queries. `near` names a node: the results nearest to it come first.
+
+    @needs()
+    def lookup(self, name: str, near: str = "", node_meta: Pairs = ()) -> Reply[View]:
+        """Return all instances of a service, also the unhealthy ones."""
+        view = self._view(name)
+        if near or node_meta:
+            found = (one for one in view.instances if has_meta(one.node, node_meta))
+            view = View(view.index, name, nearest_first(found, self._spelling(near)))
+        return reply(view, view.index)
+
+    @needs()
+    def names(self, node_meta: Pairs = ()) -> Reply[Tags]:
+        """Return the names of all services with their tags."""
+        if node_meta:
+            nodes = (on.node.name for on in self._nodes_with(node_meta))
+            listings = [row.listing for node in nodes for row in self._rows_on(node)]
+        else:
+            listings = self.instance_rows.distinct("listing")
+        index = max(index_of(DEFINITIONS), index_of(NODES) if node_meta else 0)
+        return reply(readable(tags_of(listings), caller()), index)
+
+    @needs()
+    def nodes(
+        self, near: str = "", node_meta: Pairs = (), *, instances: bool = True
+    ) -> Reply[tuple[NodeView, ...]]:
+        """Return all nodes, by name. Without their instances, changes of those end no wait."""
+        found = (
+            on.view(self._rows_on(on.node.name) if instances else ())
+            for on in self._nodes_with(node_meta)
+        )
+        topics = (NODES, DEFINITIONS, *STATUSES.values()) if instances else (NODES,)
+        return reply(nearest_first(found, self._spelling(near)), max(map(index_of, topics)))
+
+    @needs()
+    def node(self, name: str) -> Reply[NodeView | None]:
+        """Return a node with its instances."""
+        on = self._find_node(name)
+        view = None if on is None else on.view(self._rows_on(on.node.name))
+        return reply(view, index_of(node_topic(name)))
+
+    @needs()
+    def checks(
+        self, near: str = "", node_meta: Pairs = (), *, status: Status | None = None
+    ) -> Reply[tuple[NodeCheck, ...]]:
+        """Return all checks with a status, by node and ID; `None`: with any status."""
+        nodes = {on.node.name: on for on in self._nodes_with(node_meta)}
+        table = self.instance_rows
+        rows = (table.scan() if status is None else table.where("statuses", status)).values()
+        owners: list[tuple[NodeRow, Owner]] = [(on, on) for on in nodes.values()]
+        owners += [(nodes[row.node], row) for row in rows if row.node in nodes]
+        found = [
+            _node_check(on, owner, state)
+            for on, owner in owners
+            for state in owner.states.values()
+            if status in (None, state.status)
+        ]
+        found.sort(key=lambda one: (one.node.name, one.state.id))
+        topics = list(STATUSES.values()) if status is None else [STATUSES[status]]
+        return reply(nearest_first(found, self._spelling(near)), max(map(index_of, topics)))
+
+    # Reads for other parts, such as transactions. They hide nothing, and refuse what is unknown.
+
+    def read_node(self, node: str) -> NodeView:
+        """Return a node without its instances."""
+        return self._require_node(node).view()
+
+    def read_instance(self, node: str, service_id: str) -> Instance:
+        """Return an instance."""
+        on = self._find_node(node)
+        if on is None or (row := self._find_instance(on, service_id, exact=False)) is None:
+            raise unknown_service(service_id, node)
+        return on.join(row)
+
+    def read_check(self, node: str, check_id: str) -> NodeCheck:
+        """Return a check of a node, or of one of its services."""
+        on = self._find_node(node)
+        if on is None or (found := self._find_check(on, check_id, exact=False)) is None:
+            raise unknown_check(check_id, node)
+        return _node_check(on, *found)
+
+    # What the commands need. The rules for a node's own spelling count, not for the sender's.
+
+    def _needs_for_node(self, node: Node, *, update: bool, keep_identity: bool) -> list[Need]:
+        old, node = self._old_and_new(node, keep_identity=keep_identity)
+        if old is not None and (old.node == node or not update):
+            return []
+        former = [row.node.name for row in self._renamed(old, node)]
+        return [Need("node", WRITE, name) for name in (node.name, *former)]
+
+    def _needs_each_spelling(self, node: str) -> list[Need]:
+        """After a removal, commands with this name reach a node with another spelling."""
+        names = self.node_rows.where("lower_name", node.lower()) or [node]
+        return [Need("node", WRITE, name) for name in names]
+
+    def _needs_for_service(self, node: str, service: Service) -> list[Need]:
+        old = self._instance_to_change(node, service.id)
+        names = dict.fromkeys((service.name, old.service.name if old else service.name))
+        return [Need("service", WRITE, name) for name in names]
+
+    def _needs_for_check(self, node: str, check: CheckState, service_id: str) -> list[Need]:
+        owners = [self._instance_to_change(node, service_id) if service_id else None]
+        found = self._check_to_change(node, check.id)
+        return [self._need(node, owner) for owner in (*owners, *(found or ())[:1])]
+
+    def _needs_for_agent(self, node: Node, service: Service | None) -> list[Need]:
+        wanted = [Need("node", WRITE, node.name)]
+        wanted += self._needs_for_node(node, update=True, keep_identity=False)
+        return wanted + (self._needs_for_service(node.name, service) if service else [])
+
+    def _needs_to_sync(
+        self, node: str, service: Service | None, checks: tuple[CheckState, ...]
+    ) -> list[Need]:
+        wanted = self._needs_for_service(node, service) if service else [self._need(node, None)]
+        owners = (self._owner_to_change(node, state.id) for state in checks)
+        return wanted + [self._need(node, owner, remove=True) for owner in owners if owner]
+
+    def _need(self, node: str, owner: Owner | None, *, remove: bool = False) -> Need:
+        name = owner.service.name if isinstance(owner, InstanceRow) else None
+        return need_to_change(self._spelling(node), name, remove=remove)
+
+    # Commands.
+
+    @needs(_needs_for_node)
+    @quorum.command
+    def register_node(
+        self,
+        node: Node,
+        *,
+        cas: int | None = None,
+        update: bool = True,
+        keep_identity: bool = False,
+    ) -> int:
+        """Add a node, or replace its description; its services and health stay.
+
+        A node is also known by its ID. If that comes with a new name, the node of the former name
+        is removed with its services, unless its agent is alive: cloned machines can share an ID.
+
+        Args:
+            node: the description.
+            cas: the modify index that the node must have.
+            update: false to leave a node that exists as it is.
+            keep_identity: true if a node that exists keeps its role, and its ID unless `node` has
+                one. Another ID is then refused while the node's agent is alive.
+
+        """
+        old, node = self._old_and_new(node, keep_identity=keep_identity)
+        check_cas(cas, old and old.node, "node %r", node.name)
+        if old is not None and not update:
+            return now().index
+        if keep_identity and old and _is_alive(old) and old.lower_id not in ("", node.id.lower()):
+            raise Refused(
+                f"Node name {node.name} is reserved by node {old.node.id}, whose agent is alive: "
+                f"choose another name, or leave out the ID",
+                Refusal.ID_TAKEN,
+            )
+        for row in self._renamed(old, node):
+            self._remove_node(row)
+        self._put_node(old, node, {} if old is None else old.states)
+        return now().index
+
+    @needs(_needs_each_spelling)
+    @quorum.command
+    def deregister_node(self, node: str, *, cas: int | None = None) -> int:
+        """Remove a node with its services and checks; an unknown one is refused only with `cas`."""
+        row = self._find_node(node)
+        _check_removal(cas, row and row.node, "node %r", node)
+        if row is not None:
+            self._remove_node(row)
+        return now().index
+
+    @needs(_needs_for_service)
+    @quorum.command
+    def register_service(
+        self, node: str, service: Service, *, cas: int | None = None, keep_checks: bool = False
+    ) -> int:
+        """Add a service to a known node, or replace the one with the same ID.
+
+        As in Consul, this removes no check and changes no status. New checks start with the
+        `status` of their definition. With `keep_checks` the service also keeps the definitions that
+        it has: for callers that only know its description, such as a script that changes its tags.
+        """
+        on, old = self._require_node(node), self._instance_to_change(node, service.id)
+        _require_raft(service)
+        check_cas(cas, old and old.service, _SERVICE, service.id, node)
+        if old is not None:
+            checks = old.service.checks if keep_checks else service.checks
+            service = evolve_unchecked(service, id=old.service.id, checks=checks)
+        states = {} if old is None else dict(old.states)
+        for check_id, check in service.named_checks().items():
+            self._require_free(node, check_id, old)
+            new = CheckState.begin(check_id, check, service.name)
+            if (known := states.get(check_id)) is not None:
+                new = evolve_unchecked(known, name=new.name, notes=new.notes, kind=new.kind)
+            states[check_id] = new
+        self._put_instance(old, on.node.name, service, states)
+        return now().index
+
+    @needs(
+        lambda self, node, service_id: self._need(
+            node, self._instance_to_change(node, service_id), remove=True
+        )
+    )
+    @quorum.command
+    def deregister_service(self, node: str, service_id: str, *, cas: int | None = None) -> int:
+        """Remove a service with its checks. An unknown one is an error only with `cas`."""
+        row = self._instance_to_change(node, service_id)
+        _check_removal(cas, row and row.service, _SERVICE, service_id, node)
+        if row is not None:
+            self._remove_instance(row)
+        return now().index
+
+    @needs(_needs_for_check)
+    @quorum.command
+    def register_check(
+        self, node: str, check: CheckState, service_id: str = "", *, cas: int | None = None
+    ) -> int:
+        """Add or replace a check that no agent runs: of a service, or else of the node itself."""
+        on = self._require_node(node)
+        owner: Owner | None = self._instance_to_change(node, service_id) if service_id else on
+        if owner is None:
+            raise unknown_service(service_id, node)
+        old = self._require_free(node, check.id, owner)
+        check_cas(cas, old, _CHECK, check.id, node)
+        check = check if old is None else evolve_unchecked(check, id=old.id)
+        self._put_checks(owner, {**owner.states, check.id: check})
+        return now().index
+
+    @needs(
+        lambda self, node, check_id: self._need(
+            node, self._owner_to_change(node, check_id), remove=True
+        )
+    )
+    @quorum.command
+    def deregister_check(self, node: str, check_id: str, *, cas: int | None = None) -> int:
+        """Remove a check. An unknown one is an error only with `cas`.
+
+        One that is part of its service's definition returns when the service is registered again.
+        """
+        found = self._check_to_change(node, check_id)
+        _check_removal(cas, found and found[1], _CHECK, check_id, node)
+        if found is not None:
+            self._remove_check(*found)
+        return now().index
+
+    @needs(lambda self, node, check_id: self._need(node, self._owner_to_change(node, check_id)))
+    @quorum.command
+    def set_check(self, node: str, check_id: str, status: Status, output: str = "") -> int:
+        """Store the result of a known check."""
+        self._require_node(node)
+        if (found := self._check_to_change(node, check_id)) is None:
+            raise unknown_check(check_id, node)
+        owner, old = found
+        new = evolve_unchecked(old, status=status, output=output)
+        self._put_checks(owner, {**owner.states, new.id: new})
+        return now().index
+
+    @needs(lambda self, node: self._need(node, None))
+    @quorum.command
+    def set_node_health(self, node: str, status: Status, output: str = "") -> int:
+        """Store the health of a node as gossip reports it."""
+        on = self._require_node(node)
+        self._require_free(node, GOSSIP_CHECK, on)
+        health = evolve_unchecked(ALIVE, status=status, output=output)
+        self._put_checks(on, {**on.states, GOSSIP_CHECK: health})
+        return now().index
+
+    @needs(_needs_for_agent)
+    @quorum.command
+    def register_agent(self, node: Node, service: Service | None = None) -> int:
+        """Register the node of a living agent, and for a server also its service."""
+        self.register_node(node)
+        self.set_node_health(node.name, ALIVE.status, ALIVE.output)
+        if service is not None:
+            self.register_service(node.name, service)
+        return now().index
+
+    @needs(_needs_to_sync)
+    @quorum.command
+    def sync(
+        self,
+        node: str,
+        service: Service | None,
+        checks: tuple[CheckState, ...],
+        *,
+        retag: bool = True,
+    ) -> int:
+        """Give a service exactly this definition and these checks, as its agent has them.
+
+        A check that another service on the node has moves to this one.
+
+        Args:
+            node: the name of a known node.
+            service: `None` to give the node itself these checks; its health by gossip stays.
+            checks: the checks with their results.
+            retag: false to keep the stored tags, if the service has `enable_tag_override`.
+
+        """
+        own_id = None if service is None else service.id
+        for state in checks:
+            found = self._find_check(self._require_node(node), state.id, exact=True)
+            if found and own_id != (None if isinstance(found[0], NodeRow) else found[0].service.id):
+                if state.id == GOSSIP_CHECK:
+                    self._require_free(node, state.id, None)
+                self._remove_check(*found)
+        on, states = self._require_node(node), {state.id: state for state in checks}
+        if service is None:
+            self._put_checks(on, states | ({GOSSIP_CHECK: on.health} if on.health else {}))
+            return now().index
+        _require_raft(service)
+        old = self._find_instance(on, service.id, exact=True)
+        if old is not None and service.enable_tag_override and not retag:
+            service = evolve_unchecked(service, tags=old.service.tags)
+        self._put_instance(old, on.node.name, service, states)
+        return index_of(service_topic(service.name))  # an earlier one, if nothing has changed
+
+    # What a command concerns. On the node of an agent only the exact ID counts. Otherwise a write
+    # that follows a removal would reach another service, for which its sender has no permission.
+
+    def _instance_to_change(self, node: str, id: str) -> InstanceRow | None:
+        on = self._find_node(node)
+        return None if on is None else self._find_instance(on, id, exact=on.health is not None)
+
+    def _check_to_change(self, node: str, id: str) -> tuple[Owner, CheckState] | None:
+        on = self._find_node(node)
+        return None if on is None else self._find_check(on, id, exact=on.health is not None)
+
+    def _owner_to_change(self, node: str, check_id: str) -> Owner | None:
+        found = self._check_to_change(node, check_id)
+        return None if found is None else found[0]
+
+    def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
+        """Return the node that is replaced, and the new one with the spelling of its name."""
+        old = self._find_node(node.name)
+        if old is not None and keep_identity:
+            node = evolve_unchecked(node, role=old.node.role, id=node.id or old.node.id)
+        if old is None or old.node.name == node.name:
+            return old, node
+        if node.id and (node.id != old.node.id or old.health is not None):
+            return None, node  # it may be an agent's, which needs the spelling that gossip has
+        return old, evolve_unchecked(node, name=old.node.name)
+
+    def _renamed(self, old: NodeRow | None, node: Node) -> list[NodeRow]:
+        """Return the nodes that are removed, because this one takes their ID."""
+        if not node.id or (old is not None and old.lower_id == node.id.lower()):
+            return []
+        rows = self.node_rows.where("lower_id", node.id.lower()).values()
+        return [row for row in rows if not _is_alive(row)]
+
+    def _require_node(self, name: str) -> NodeRow:
+        if (row := self._find_node(name)) is None:
+            raise Refused(
+                f"node {name!r} is not in the catalog: register the node first, or wait until the "
+                f"leader has learned of it by gossip",
+                UNKNOWN_NODE,
+            )
+        return row
+
+    def _require_free(self, node: str, check_id: str, owner: Owner | None) -> CheckState | None:
+        """Return the owner's check with this ID. Refuse an ID that is in use elsewhere."""
+        other, state = self._check_to_change(node, check_id) or (owner, None)
+        if other is not owner:
+            whose = f"service {other.service.id!r}" if isinstance(other, InstanceRow) else None
+            raise Refused(
+                f"check {check_id!r} on node {self._spelling(node)!r} belongs to "
+                f"{whose or 'the node itself'}: choose another check id",
+                CHECK_TAKEN,
+            )
+        return state
+
+    def _spelling(self, node: str) -> str:
+        return row.node.name if node and (row := self._find_node(node)) else node
+
+    def _nodes_with(self, meta: Pairs) -> list[NodeRow]:
+        return [row for row in self.node_rows.scan().values() if has_meta(row.node, meta)]
+
+
+def has_meta(one: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
+    """Return true if a node or a service has all of this metadata."""
+    return all(one.meta.get(key) == value for key, value in wanted)
+
+
+def tags_of(listings: Iterable[tuple[str, Iterable[str]]]) -> Tags:
+    """Return each of these names of services once, with all the tags that come with it."""
+    found: dict[str, set[str]] = {}
+    for name, tags in listings:
+        found.setdefault(name, set()).update(tags)
+    return {name: tuple(sorted(found[name])) for name in sorted(found)}
+
+
+def readable(tags: Tags, reader: Caller) -> Tags:
+    """Return the services that a caller may read."""
+    if reader.reads_all("service"):
+        return tags
+    return {name: one for name, one in tags.items() if reader.may_read("service", name)}
+
+
+def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need:
+    """Return the need to change a service, or a check of it.
+
+    Args:
+        node: where it is registered.
+        name: that of the service. Without one, the permission for the node counts.
+        remove: true if the permission for the node is enough in any case.
+
+    """
+    on_node = Need("node", WRITE, node)
+    return Need("service", WRITE, name, instead=on_node if remove else None) if name else on_node
+
+
+def unknown_service(service_id: str, node: str) -> Refused:
+    """Return the refusal of a command for an unknown service."""
+    text = f"node {node!r} has no service {service_id!r}: register it first"
+    return Refused(text, UNKNOWN_SERVICE)
+
+
+def unknown_check(check_id: str, node: str) -> Refused:
+    """Return the refusal of a command for an unknown check."""
+    return Refused(
+        f"neither node {node!r} nor a service on it has a check {check_id!r}: register it first, "
+        f"alone or with its service",
+        UNKNOWN_CHECK,
+    )
+
+
+def _check_removal(cas: int | None, old: object, what: str, *names: str) -> None:
+    if cas is not None and old is None:
+        raise Refused(f"{what % names} does not exist, so it has no index", Refusal.CONFLICT)
+    check_cas(cas, old, what, *names)
+
+
+def _require_raft(service: Service) -> None:
+    if service.replication != RAFT:
+        raise ValueError("a service with gossip replication must be registered with its agent")
+
+
+def _is_alive(row: NodeRow) -> bool:
+    """Return whether a node has an agent that has not failed."""
+    return row.health is not None and row.health.status is not Status.CRITICAL
+
+
+def _node_check(on: NodeRow, owner: Owner, state: CheckState) -> NodeCheck:
+    return NodeCheck(on.node, owner.service if isinstance(owner, InstanceRow) else None, state)

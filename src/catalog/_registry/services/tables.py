@@ -1,0 +1,291 @@
+"""The rows of nodes and instances: how they are found, written and joined.
+
+Four rules are the same as in Consul:
+
+* A change sets the index of the changed value, and of all instances that include it.
+* A write without an effect changes no index, so that it can be repeated without waking readers.
+* Each service with instances has its own index, so that readers wake for their service only.
+* Names and IDs are found in any case. The exact spelling is preferred, because agents may have
+  names and IDs that differ in case alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from functools import cached_property
+from typing import Final, TypeAlias
+
+from attrs import Factory, define, frozen
+
+import quorum
+from catalog._registry.calls import announce, now, written
+from catalog._registry.indexes import index_of, note_change, note_end
+from catalog._registry.services.checks import GOSSIP_CHECK, Status
+from catalog._registry.services.values import CheckState, Instance, Node, NodeView, Service, View
+from quorum.batteries import Table
+
+NODES: Final = "nodes"
+"""The topic of all nodes and their own checks."""
+DEFINITIONS: Final = "service definitions"
+"""The topic of the registrations of all services, without the results of their checks."""
+STATUSES: Final = {status: f"checks/{status.value}" for status in Status}
+"""The topics of the checks that have, get or lose a status."""
+
+States: TypeAlias = Mapping[str, CheckState]
+"""Checks by their IDs."""
+
+
+def service_topic(name: str) -> str:
+    """Return the topic of a service's instances, with their nodes and checks."""
+    return f"service/{name.lower()}"
+
+
+def node_topic(name: str) -> str:
+    """Return the topic of a node and of all that is on it."""
+    return f"node/{name.lower()}"
+
+
+@frozen
+class NodeRow:
+    """A node with its own checks."""
+
+    node: Node
+    health: CheckState | None
+    """`None` for a node without an agent."""
+    checks: tuple[CheckState, ...]
+    modify_index: int
+
+    @property
+    def states(self) -> States:
+        """All checks, including the health."""
+        return {state.id: state for state in (self.health, *self.checks) if state is not None}
+
+    @property
+    def lower_name(self) -> str:
+        """Finds the node in any case."""
+        return self.node.name.lower()
+
+    @property
+    def lower_id(self) -> str:
+        """Finds the node under a former name."""
+        return self.node.id.lower()
+
+    def view(self, rows: Iterable[InstanceRow] = ()) -> NodeView:
+        """Return the node with these of its instances."""
+        indexes = self.node.create_index, self.modify_index
+        return NodeView(self.node, self.health, *indexes, tuple(map(self.join, rows)), self.checks)
+
+    def join(self, row: InstanceRow) -> Instance:
+        """Return an instance on this node."""
+        indexes = row.service.create_index, max(row.modify_index, self.modify_index)
+        return Instance(self.node, row.service, self.health, row.checks, *indexes, self.checks)
+
+
+@frozen
+class InstanceRow:
+    """A service with its checks. It has only the name of its node, so that snapshots stay small."""
+
+    node: str
+    service: Service
+    checks: tuple[CheckState, ...]
+    modify_index: int
+
+    @property
+    def states(self) -> States:
+        """All checks."""
+        return {state.id: state for state in self.checks}
+
+    @property
+    def lower_name(self) -> str:
+        """Finds the instances of a service in any case."""
+        return self.service.name.lower()
+
+    @property
+    def lower_key(self) -> set[tuple[str, str]]:
+        """Finds an ID with capitals in any case. The usual IDs, without any, cost no memory."""
+        lower = self.service.id.lower()
+        return set() if lower == self.service.id else {(self.node, lower)}
+
+    @property
+    def check_keys(self) -> set[tuple[str, str]]:
+        """Finds the service of a check in any case."""
+        return {(self.node, state.id.lower()) for state in self.checks}
+
+    @property
+    def statuses(self) -> set[Status]:
+        """Finds the checks with a status."""
+        return {state.status for state in self.checks}
+
+    @property
+    def listing(self) -> tuple[str, tuple[str, ...]]:
+        """The name and the tags, which most instances of a service have in common."""
+        return self.service.name, self.service.tags
+
+
+Owner: TypeAlias = NodeRow | InstanceRow
+"""The row that has a check."""
+
+
+@define(slots=False)
+class ServiceTables:
+    """The tables of `Services`. Only the methods of this class write to them."""
+
+    node_rows: Table[str, NodeRow] = Factory(Table)
+    instance_rows: Table[tuple[str, str], InstanceRow] = Factory(Table)
+    """By the node's name and the service's ID."""
+
+    def _find_node(self, name: str) -> NodeRow | None:
+        if (row := self.node_rows.get(name)) is not None:
+            return row
+        spellings = self.node_rows.where("lower_name", name.lower())
+        return spellings.get(_preferred(name, spellings))
+
+    def _find_instance(self, on: NodeRow, id: str, *, exact: bool) -> InstanceRow | None:
+        if (row := self.instance_rows.get((on.node.name, id))) is not None or exact:
+            return row
+        key = on.node.name, id.lower()
+        with_capitals = self.instance_rows.where("lower_key", key).values()
+        return self.instance_rows.get(key) or next(iter(with_capitals), None)
+
+    def _find_check(self, on: NodeRow, id: str, *, exact: bool) -> tuple[Owner, CheckState] | None:
+        lower = id.lower()
+        services = self.instance_rows.where("check_keys", (on.node.name, lower)).values()
+        owners: tuple[Owner, ...] = (on, *services)
+        found = {
+            state.id: (owner, state)
+            for owner in owners
+            for state in owner.states.values()
+            if state.id.lower() == lower
+        }
+        return found.get(id if exact else _preferred(id, found))
+
+    def _rows_on(self, node: str) -> Collection[InstanceRow]:
+        return self.instance_rows.where("node", node).values()
+
+    @cached_property
+    def _views(self) -> dict[str, View]:
+        """The last result of `_view` for each service that exists; only in this process."""
+        return {}
+
+    def _view(self, name: str) -> View:
+        """Return the instances of a service. Whatever has not changed stays the same object."""
+        lower, index = name.lower(), index_of(service_topic(name))
+        views = {} if quorum.current_call().is_command else self._views  # it may yet be undone
+        view = views.get(lower)
+        if view is None or view.index != index:
+            known = {} if view is None else {one.key: one for one in view.instances}
+            instances = []
+            for key, row in self.instance_rows.where("lower_name", lower).items():
+                on, old = self.node_rows[row.node], known.get(key)
+                if old is None or old.modify_index != max(row.modify_index, on.modify_index):
+                    old = on.join(row)
+                instances.append(old)
+            view = View(index, name, tuple(instances))
+            if instances:
+                views[lower] = view
+        return view if view.name == name else View(index, name, view.instances)
+
+    def _put_node(self, old: NodeRow | None, node: Node, states: States) -> None:
+        """Give a node this description, and exactly these checks of its own."""
+        before = {} if old is None else old.states
+        after, is_redefined = _stamped(states, before), old is None or old.node != node
+        if old is not None and not is_redefined and after == before:
+            return
+        node = old.node if old and not is_redefined else written(node, old and old.node)
+        checks = tuple(after[check_id] for check_id in sorted(after) if check_id != GOSSIP_CHECK)
+        new = NodeRow(node, after.get(GOSSIP_CHECK), checks, now().index)
+        self.node_rows.put(node.name, new)
+        announce("node_changed", old, new)
+        topics = {NODES, node_topic(node.name)}
+        for row in self._rows_on(node.name):
+            topics.add(service_topic(row.service.name))
+            topics.update(STATUSES[state.status] for state in row.checks if is_redefined)
+        note_change(*sorted(topics))
+        _note_checks(node.name, before, after, is_redefined=is_redefined)
+
+    def _put_instance(
+        self, old: InstanceRow | None, node: str, service: Service, states: States
+    ) -> None:
+        """Give an instance this definition, and exactly these checks."""
+        before = {} if old is None else old.states
+        after, is_redefined = _stamped(states, before), old is None or old.service != service
+        if old is not None and not is_redefined and after == before:
+            return
+        service = old.service if old and not is_redefined else written(service, old and old.service)
+        ids = dict.fromkeys((*service.named_checks(), *sorted(after)))
+        checks = tuple([after[check_id] for check_id in ids if check_id in after])
+        new = InstanceRow(node, service, checks, now().index)
+        self.instance_rows.put((node, service.id), new)
+        announce("instance_changed", old, new)
+        definitions = [DEFINITIONS] if is_redefined else []
+        note_change(service_topic(service.name), node_topic(node), *definitions)
+        if old is not None and old.service.name != service.name:
+            self._note_departure(old)
+        _note_checks(node, before, after, is_redefined=is_redefined)
+
+    def _put_checks(self, owner: Owner, states: States) -> None:
+        """Give a node or an instance exactly these checks."""
+        if isinstance(owner, NodeRow):
+            self._put_node(owner, owner.node, states)
+        else:
+            self._put_instance(owner, owner.node, owner.service, states)
+
+    def _remove_check(self, owner: Owner, state: CheckState) -> None:
+        self._put_checks(
+            owner, {check_id: one for check_id, one in owner.states.items() if check_id != state.id}
+        )
+
+    def _remove_instance(self, row: InstanceRow) -> None:
+        self.instance_rows.pop((row.node, row.service.id))
+        announce("instance_changed", row, None)
+        note_change(node_topic(row.node), DEFINITIONS)
+        self._note_departure(row)
+        _note_checks(row.node, row.states, {})
+
+    def _remove_node(self, row: NodeRow) -> None:
+        name = row.node.name
+        for instance in self._rows_on(name):
+            self._remove_instance(instance)
+        self.node_rows.pop(name)
+        announce("node_changed", row, None)
+        note_change(NODES, node_topic(name))
+        if self._find_node(name) is None:
+            note_end(node_topic(name))
+        _note_checks(name, row.states, {})
+        announce("node_removed", name)
+
+    def _note_departure(self, row: InstanceRow) -> None:
+        """Note that a service has lost an instance, which may have been its last one."""
+        if self.instance_rows.where("lower_name", row.lower_name, limit=1):
+            note_change(service_topic(row.lower_name))
+        else:
+            note_end(service_topic(row.lower_name))
+            self._views.pop(row.lower_name, None)
+
+
+def _preferred(wanted: str, spellings: Collection[str]) -> str:
+    """Return the stored spelling of a name; an unknown one stays as it is."""
+    for one in (wanted, wanted.lower()):
+        if one in spellings:
+            return one
+    return min(spellings, default=wanted)
+
+
+def _stamped(states: States, before: States) -> States:
+    """Return checks with their indexes. One that has not changed stays the same object."""
+    stamped = {}
+    for check_id, state in states.items():
+        old, new = before.get(check_id), state.clipped()
+        stamped[check_id] = old if old is not None and old == new else written(new, old)
+    return stamped
+
+
+def _note_checks(node: str, before: States, after: States, *, is_redefined: bool = False) -> None:
+    """Move the indexes of the statuses that a change concerns, and report the checks it loses."""
+    for check_id in {**before, **after}:
+        old, new = before.get(check_id), after.get(check_id)
+        if old is not new or is_redefined:
+            note_change(*(STATUSES[state.status] for state in (old, new) if state is not None))
+        is_lost = new is None or new.status is Status.CRITICAL
+        if old is not None and old is not new and is_lost:
+            announce("check_lost", node, check_id)

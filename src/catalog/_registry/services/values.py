@@ -1,0 +1,386 @@
+"""Nodes, services, the states of their checks, and views of them. All are immutable.
+
+Constructors refuse invalid arguments with an error that names the field. Values that were accepted
+before are read without validation, see `catalog._unchecked`.
+
+Durations are in seconds, and indexes are log indexes. An instance is a service together with its
+node and the results of their checks: everything that a consumer needs to choose one.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Mapping
+from sys import intern
+from typing import Any, Final
+
+from attrs import Attribute, Factory, field, frozen
+from attrs.validators import deep_mapping, instance_of
+
+import quorum
+from catalog._callers import WRITE, Caller, Need
+from catalog._members import Role
+from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, worst
+from catalog._registry.services.credentials import public_check
+from catalog._registry.services.limits import (
+    CHECKS_MAX,
+    check_address,
+    check_extensions,
+    check_port,
+    check_service_id,
+    check_tags,
+    check_weight,
+)
+from catalog._unchecked import evolve_unchecked
+from catalog.limits import (
+    OUTPUT_CHARS_MAX,
+    check_name,
+    check_optional_name,
+    check_text,
+    clip,
+    frozen_mapping,
+    mapping_field,
+    strings,
+)
+
+
+def _checks(value: Iterable[Check]) -> tuple[Check, ...]:
+    return tuple(value)
+
+
+@frozen
+class Weights:
+    """The share of requests that an instance should get, by its status."""
+
+    passing: int = field(default=1, validator=check_weight)
+    warning: int = field(default=1, validator=check_weight)
+
+
+@frozen
+class ServiceAddress:
+    """Another address of a service, for consumers in another network (`lan`, `wan`, ...)."""
+
+    address: str = field(validator=check_address)
+    port: int = field(default=0, validator=check_port)
+
+
+EVEN = Weights()
+
+RAFT = "raft"
+GOSSIP = "gossip"
+REPLICATIONS = (RAFT, GOSSIP)
+PASSING = Status.PASSING
+
+
+@frozen
+class Service(quorum.Immutable):
+    """An instance of a service, as it is registered on a node."""
+
+    name: str = field(validator=check_name)
+    """The name by which consumers look it up."""
+    id: str = field(
+        default=Factory(lambda self: self.name, takes_self=True), validator=check_service_id
+    )
+    """Unique on the node; the default is the name."""
+    address: str = field(default="", validator=check_address)
+    """Empty: the node's address."""
+    port: int = field(default=0, validator=check_port)
+    """The port at which the instance listens; 0: none."""
+    tags: tuple[str, ...] = field(default=(), converter=strings, validator=check_tags)
+    """Labels by which consumers select instances."""
+    meta: Mapping[str, str] = mapping_field()
+    """Metadata for consumers."""
+    checks: tuple[Check, ...] = field(default=(), converter=_checks)
+    weights: Weights = field(default=EVEN, validator=instance_of(Weights))
+    """The weights in DNS SRV records while the instance is passing, and while it has a warning."""
+    tagged_addresses: Mapping[str, ServiceAddress] = field(
+        factory=dict,
+        converter=frozen_mapping,
+        validator=deep_mapping(check_text, instance_of(ServiceAddress)),
+        hash=False,
+    )
+    """Further addresses by name, each with `address` and `port`."""
+    enable_tag_override: bool = field(default=False, validator=instance_of(bool))
+    """True if others may change the tags in the catalog; the agent then keeps their change."""
+    kind: str = field(default="", validator=check_optional_name)
+    """Empty for ordinary services. Consul's other kinds are stored, and have no effect."""
+    terminating: bool = field(default=False, validator=instance_of(bool))
+    """True while the instance is drained: it serves its present clients and gets no new ones."""
+    extensions: Mapping[str, str] = mapping_field(check_extensions)
+    """JSON texts by name that an interface keeps with the service, such as Consul's `Proxy`. The
+    registry stores them and never reads them."""
+    create_index: int = field(default=0, eq=False)
+    modify_index: int = field(default=0, eq=False)
+    """The indexes of the registration and the last change of the service, without its checks. The
+    registry sets both, and ignores them when it compares services."""
+    replication: str = field(default=RAFT, kw_only=True)
+    """`raft`: the servers store the instance, which needs a majority of them. `gossip`: its agent
+    publishes it to all agents, which needs no server; see docs/tutorials/registry.md."""
+
+    @replication.validator
+    def _check_replication(self, _attribute: Attribute[Any], value: object) -> None:
+        if value not in REPLICATIONS:
+            raise ValueError(f"Service.replication must be 'raft' or 'gossip', not {value!r}")
+
+    @checks.validator
+    def _check_checks(self, _attribute: Attribute[Any], value: tuple[Check, ...]) -> None:
+        if len(value) > CHECKS_MAX:
+            raise ValueError(f"Service.checks: {len(value)} checks, at most {CHECKS_MAX}")
+        for check in value:
+            if not isinstance(check, Check):
+                raise TypeError(f"Service.checks must hold checks, not {check!r}")
+        if len(value) > 1 and len(self.named_checks()) != len(value):
+            raise ValueError(f"Service.checks: two checks of {self.id!r} have one id")
+
+    def named_checks(self) -> dict[str, Check]:
+        """Return the checks by ID, in order.
+
+        As in Consul, the only check without an ID gets `service:<id>`; of several, each gets
+        `service:<id>:<n>`, counted from 1.
+        """
+        if len(self.checks) == 1:
+            return {self.checks[0].id or f"service:{self.id}": self.checks[0]}
+        return {
+            check.id or f"service:{self.id}:{number}": check
+            for number, check in enumerate(self.checks, 1)
+        }
+
+    def without_credentials(self) -> Service:
+        """Return this service with the `public_check` of each of its checks."""
+        checks = tuple(map(public_check, self.checks))
+        return self if checks == self.checks else evolve_unchecked(self, checks=checks)
+
+    def visible_to(self, caller: Caller) -> Service | None:
+        """See `Caller.visible`. Only those who may register it again see its credentials."""
+        if not caller.may_read("service", self.name):
+            return None
+        return self if caller.may(Need("service", WRITE, self.name)) else self.without_credentials()
+
+
+@frozen
+class Node(quorum.Immutable):
+    """A machine on which services run; each agent is a node."""
+
+    name: str = field(validator=check_name)
+    address: str = field(validator=check_address)
+    """Empty for a node that is registered without one."""
+    meta: Mapping[str, str] = mapping_field()
+    role: Role = field(default=Role.CLIENT, validator=instance_of(Role))
+    datacenter: str = field(default="dc1", validator=check_name)
+    id: str = field(default="", validator=check_optional_name)
+    """A UUID that the node keeps with its data; empty if it has none."""
+    tagged_addresses: Mapping[str, str] = mapping_field()
+    """Other addresses by name: `wan` is the one for other data centres, if it differs."""
+    extensions: Mapping[str, str] = mapping_field(check_extensions)
+    """See `Service.extensions`."""
+    create_index: int = field(default=0, eq=False)
+    modify_index: int = field(default=0, eq=False)
+    """The index of the last change of the node itself, without its checks."""
+
+
+def _default_name(self: CheckState) -> str:
+    return "Serf Health Status" if self.id == GOSSIP_CHECK else self.id
+
+
+@frozen
+class CheckState(quorum.Immutable):
+    """A check with its last result, as the catalog stores it."""
+
+    id: str = field(validator=check_name)
+    status: Status = field(validator=instance_of(Status))
+    output: str = field(default="", validator=check_text)
+    name: str = field(default=Factory(_default_name, takes_self=True), validator=check_text)
+    """Shown to users; by default the ID."""
+    notes: str = field(default="", validator=check_text)
+    kind: str = field(default="", validator=check_optional_name)
+    """The type of the check: `ttl`, `http`, ...; empty if no agent runs it."""
+    extensions: Mapping[str, str] = mapping_field(check_extensions)
+    """See `Service.extensions`."""
+    create_index: int = field(default=0, eq=False)
+    modify_index: int = field(default=0, eq=False)
+    """Comparisons ignore both indexes."""
+
+    @classmethod
+    def begin(cls, id: str, check: Check, service: str) -> CheckState:
+        """Return the state of a check that has no result yet."""
+        name = intern(check.name or (f"Service {service!r} check" if service else id))
+        return evolve_unchecked(
+            ALIVE,
+            id=id,
+            status=check.status,
+            output="",
+            name=name,
+            notes=check.notes,
+            kind=check.KIND,
+        )
+
+    def clipped(self) -> CheckState:
+        """Return this state with texts of at most `OUTPUT_CHARS_MAX` characters."""
+        if max(len(self.output), len(self.name), len(self.notes)) <= OUTPUT_CHARS_MAX:
+            return self
+        texts = {name: clip(getattr(self, name)) for name in ("output", "name", "notes")}
+        return evolve_unchecked(self, **texts)
+
+
+ALIVE: Final = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
+FAILED: Final = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachable")
+"""The health of a node by gossip, with Consul's texts, because people search logs for them."""
+
+
+@frozen
+class Instance(quorum.Immutable):
+    """A service with its node and the results of their checks."""
+
+    node: Node
+    service: Service
+    node_health: CheckState | None
+    """The node's health by gossip; `None` for external nodes, which have no agent."""
+    checks: tuple[CheckState, ...]
+    """The service's checks: first those of `service.named_checks()`, then the others by ID."""
+    create_index: int
+    modify_index: int
+    """Index of the last change to anything in this value, including node and checks."""
+    node_checks: tuple[CheckState, ...] = ()
+    """The other checks of the node, by ID."""
+
+    @property
+    def status(self) -> Status:
+        """The most severe status of all checks of the node and the service."""
+        return PASSING if self.healthy else worst(state.status for state in self.all_checks)
+
+    @property
+    def all_checks(self) -> tuple[CheckState, ...]:
+        """The checks of the node, with its health first, and then those of the service."""
+        checks = self.node_checks + self.checks
+        return checks if self.node_health is None else (self.node_health, *checks)
+
+    @property
+    def healthy(self) -> bool:
+        """True if new clients may use the instance: all checks pass, and it is not drained."""
+        for state in self.node_checks + self.checks:
+            if state.status is not PASSING:
+                return False
+        health = self.node_health
+        return (health is None or health.status is PASSING) and not self.service.terminating
+
+    @property
+    def address(self) -> str:
+        """The address of the service, or that of its node."""
+        return self.service.address or self.node.address
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """The node's name and the service's ID; unique among all instances."""
+        return (self.node.name, self.service.id)
+
+    def visible_to(self, caller: Caller) -> Instance | None:
+        """See `Caller.visible`."""
+        node, service = self.node.name, self.service.name
+        return (
+            self if caller.may_read("node", node) and caller.may_read("service", service) else None
+        )
+
+
+@frozen
+class NodeView:
+    """A node with its health and its instances."""
+
+    node: Node
+    health: CheckState | None
+    """`None` for external nodes, which have no agent."""
+    create_index: int
+    modify_index: int
+    """Index of the last change to the node and its checks; instances have their own."""
+    instances: tuple[Instance, ...] = ()
+    """Ordered by service id."""
+    checks: tuple[CheckState, ...] = ()
+    """The other checks of the node, by ID."""
+
+    def visible_to(self, caller: Caller) -> NodeView | None:
+        """See `Caller.visible`."""
+        if caller.reads_all("node", "service"):
+            return self
+        if not caller.may_read("node", self.node.name):
+            return None
+        return evolve_unchecked(self, instances=caller.visible(self.instances))
+
+
+@frozen
+class NodeCheck:
+    """A check with its node and service."""
+
+    node: Node
+    service: Service | None
+    """`None` for a check of the node."""
+    state: CheckState
+
+    def visible_to(self, caller: Caller) -> NodeCheck | None:
+        """See `Caller.visible`."""
+        shown = caller.may_read("node", self.node.name) and (
+            self.service is None or caller.may_read("service", self.service.name)
+        )
+        return self if shown else None
+
+
+@frozen
+class View(quorum.Immutable):
+    """The instances of a service at an index, sorted by node and ID."""
+
+    index: int
+    """Increases when this service changes; while it has instances, only then."""
+    name: str
+    instances: tuple[Instance, ...]
+
+    def select(self, *, healthy: bool = False, tag: str | None = None) -> View:
+        """Return a view with the instances that are healthy, or that have a tag."""
+        if not healthy and tag is None:
+            return self
+        instances = [
+            one
+            for one in self.instances
+            if (not healthy or one.healthy) and (tag is None or tag in one.service.tags)
+        ]
+        is_all = len(instances) == len(self.instances) and type(self) is View
+        return self if is_all else View(self.index, self.name, tuple(instances))
+
+    def visible_to(self, caller: Caller) -> View:
+        """See `Caller.visible`. Nobody may take a missing permission for a missing service."""
+        if caller.reads_all("node", "service"):
+            return self
+        caller.disclose()
+        caller.may_read("service", self.name)  # so `filtered` does not show whether it exists
+        shown = caller.visible(self.instances) or ()
+        return (
+            self if len(shown) == len(self.instances) else evolve_unchecked(self, instances=shown)
+        )
+
+
+class ChangeKind(enum.Enum):
+    """The kind of a change."""
+
+    ADDED = "added"
+    UPDATED = "updated"
+    REMOVED = "removed"
+
+
+@frozen
+class Change:
+    """A change of one instance of a service."""
+
+    index: int
+    kind: ChangeKind
+    instance: Instance
+    """The new state; the last one if the instance was removed."""
+
+
+@frozen
+class Answer(View):
+    """The instances of a service, with the age of this information."""
+
+    age: float = 0.0
+    """Seconds since the server's replica was last known to be current; 0: it is current."""
+    cached: bool = False
+    """True if the agent answered from its cache."""
+    partial: bool = False
+    """True if there may be more instances: the token may not read them, or the agent could not ask
+    all sources. Such an answer is never empty."""

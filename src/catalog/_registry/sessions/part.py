@@ -1,0 +1,136 @@
+"""The sessions, with their commands and queries.
+
+A session ends when it is destroyed, when it is not renewed, when its node is deregistered, and when
+one of its checks becomes critical or is deregistered. Other parts learn of that by the event
+`session_ended`, and release its keys, for example.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import Factory, define
+
+import quorum
+from catalog._callers import WRITE, Need, needs
+from catalog._registry.calls import Reply, announce, now, registry, reply, written
+from catalog._registry.indexes import index_of, note_change, note_end
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import Services, unknown_check
+from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.timers import Timers, end_due
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import Refusal, Refused
+from quorum.batteries import Table
+
+GRACE_FACTOR: Final = 2.0
+"""A session expires after this many TTLs without a renewal, as in Consul: the owner may rely on its
+TTL, and the leader's clock may differ."""
+UNKNOWN_SESSION: Final = "unknown session"
+"""The session does not exist, or has ended."""
+CHECK_CRITICAL: Final = "check critical"
+"""The codes of refusals; the second means that a session would depend on a critical check."""
+
+ANY_SESSION: Final = "sessions"
+"""The topic of the beginning and the end of all sessions. A renewal is no change."""
+
+
+@define
+class Sessions(quorum.lowlevel.Expiring):
+    """The part of a registry that has the sessions. It needs the part `services`."""
+
+    rows: Table[str, SessionRecord] = Factory(Table)
+    timers: Timers = Factory(Timers)
+
+    @needs()
+    def get(self, session: str) -> Reply[SessionRecord | None]:
+        """Return a session."""
+        row = self.rows.get(session)
+        return reply(row, index_of(f"session/{session}") if row is None else row.modify_index)
+
+    @needs()
+    def all(self, node: str = "") -> Reply[tuple[SessionRecord, ...]]:
+        """Return all sessions, or those of one node, sorted by ID."""
+        rows = self.rows.where("lower_node", node.lower()) if node else self.rows.scan()
+        return reply(tuple(rows.values()), index_of(_topic_of(node) if node else ANY_SESSION))
+
+    def _needs_to_create(self, session: SessionRecord) -> Need:
+        """The rules for the node's own spelling count, not those for the sender's."""
+        return Need("session", WRITE, registry().services._spelling(session.node))  # noqa: SLF001 - hidden from clients
+
+    def _needs_to_change(self, session: str) -> list[Need]:
+        row = self.rows.get(session)
+        return [] if row is None else [Need("session", WRITE, row.node)]
+
+    @needs(_needs_to_create)
+    @quorum.command
+    def create(self, session: SessionRecord) -> int:
+        """Create a session. Its node and checks must exist, and no check may be critical."""
+        services: Services = registry().services
+        node = services.read_node(session.node).node.name
+        for check_id in session.checks:
+            state = services.read_check(node, check_id).state
+            if state.id != check_id:  # the session would not end with a check of another spelling
+                raise unknown_check(check_id, node)
+            if state.status is Status.CRITICAL:
+                raise Refused(
+                    f"check {check_id!r} on node {node!r} is in critical state: wait until it "
+                    f"passes, or create the session without it",
+                    CHECK_CRITICAL,
+                )
+        if session.id in self.rows:
+            text = f"session {session.id!r} already exists: choose another ID at random"
+            raise Refused(text, Refusal.ID_TAKEN)
+        self.rows.put(session.id, written(evolve_unchecked(session, node=node), None))
+        self.renew(session.id)
+        note_change(ANY_SESSION, _topic_of(node))
+        return now().index
+
+    @needs(_needs_to_change)
+    @quorum.command
+    def renew(self, session: str) -> SessionRecord | None:
+        """Keep a session alive for another TTL, and return it; `None`: it has ended."""
+        row = self.rows.get(session)
+        if row is not None and row.ttl is not None:
+            self.timers.start_lease(session, GRACE_FACTOR * row.ttl)
+        return row
+
+    @needs(_needs_to_change)
+    @quorum.command
+    def destroy(self, session: str) -> int:
+        """End a session; an unknown one is not an error."""
+        if (row := self.rows.pop(session)) is not None:
+            self.timers.stop(session)
+            note_end(f"session/{session}")
+            note_change(ANY_SESSION, _topic_of(row.node))
+            announce("session_ended", row)
+        return now().index
+
+    def next_expiry(self) -> float | None:
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
+        return self.timers.earliest()
+
+    def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
+        end_due(self.timers, self.destroy, lambda one: f"a session on {self.rows[one].node!r}")
+
+    def _on_node_removed(self, node: str) -> None:
+        for session in self.rows.where("node", node):
+            self.destroy(session)
+        note_end(_topic_of(node))
+
+    def _on_check_lost(self, node: str, check_id: str) -> None:
+        for session in self.rows.where("checks_on_node", (node, check_id)):
+            self.destroy(session)
+
+
+def require_session(session: str) -> None:
+    """Raise `Refused` if a session does not exist."""
+    if session not in registry().sessions.rows:
+        raise Refused(
+            f"invalid session {session!r}: it does not exist, or has ended; create another one",
+            UNKNOWN_SESSION,
+        )
+
+
+def _topic_of(node: str) -> str:
+    return f"sessions/{node.lower()}"

@@ -1,0 +1,80 @@
+"""Sessions, which hold keys as locks.
+
+A session lives as long as it is renewed and its checks pass. When it ends, its keys are released or
+deleted, and cannot be acquired again until its lock-delay is over. In that time a slow holder can
+notice that it lost the lock. Fencing tokens stop even slower ones.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from attrs import field, frozen
+from attrs.validators import instance_of
+
+from catalog._callers import Caller
+from catalog._registry.services.checks import GOSSIP_CHECK
+from catalog.limits import (
+    INTERVAL_SECONDS_MIN,
+    LOCK_DELAY_SECONDS_MAX,
+    check_name,
+    check_names,
+    check_text,
+    clip,
+    duration_range,
+    seconds,
+    strings,
+)
+
+SESSION_SECONDS_MAX = 86400.0
+"""The longest TTL of a session; as in Consul."""
+check_ttl = duration_range(INTERVAL_SECONDS_MIN, SESSION_SECONDS_MAX, "a day")
+check_lock_delay = duration_range(0, LOCK_DELAY_SECONDS_MAX, f"{LOCK_DELAY_SECONDS_MAX:g} seconds")
+
+
+class Behaviour(enum.Enum):
+    """The way in which a session gives up its keys when it ends."""
+
+    RELEASE = "release"
+    DELETE = "delete"
+
+
+@frozen
+class SessionRecord:
+    """A session. It ends with its node, with one of its checks, or with its TTL."""
+
+    id: str = field(validator=check_name)
+    """A UUID that the client chooses."""
+    node: str = field(validator=check_name)
+    name: str = field(default="", converter=clip, validator=check_text)
+    behaviour: Behaviour = field(default=Behaviour.RELEASE, validator=instance_of(Behaviour))
+    ttl: float | None = field(default=None, converter=seconds, validator=check_ttl)
+    """Seconds without a renewal after which the session may end; it ends before twice that time."""
+    lock_delay: float = field(default=15.0, converter=seconds, validator=check_lock_delay)
+    """Seconds after its end for which no session can acquire keys that it had not released."""
+    node_checks: tuple[str, ...] = field(
+        default=(GOSSIP_CHECK,), converter=strings, validator=check_names
+    )
+    service_checks: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
+    """IDs of checks; the session ends when one of them becomes critical or is deregistered."""
+    create_index: int = 0
+    modify_index: int = 0
+
+    @property
+    def checks(self) -> tuple[str, ...]:
+        """The IDs of all checks on which the session depends."""
+        return (*self.node_checks, *self.service_checks)
+
+    @property
+    def lower_node(self) -> str:
+        """The node's name in lower case, by which its sessions are listed."""
+        return self.node.lower()
+
+    @property
+    def checks_on_node(self) -> frozenset[tuple[str, str]]:
+        """The node with the ID of each check, by which a lost check finds its sessions."""
+        return frozenset((self.node, check_id) for check_id in self.checks)
+
+    def visible_to(self, caller: Caller) -> SessionRecord | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("session", self.node) else None

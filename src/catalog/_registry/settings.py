@@ -1,0 +1,31 @@
+"""The settings of a cluster that operators change while it runs."""
+
+from __future__ import annotations
+
+from attrs import Factory, define
+
+import quorum
+from catalog._callers import READ, WRITE, Need, needs
+from catalog._config.autopilot import ActiveAutopilotConfig, AutopilotConfig
+from catalog._registry.calls import check_cas, written
+from quorum.batteries import Table
+
+
+@define
+class Settings:
+    """The part of a registry that has the autopilot's configuration."""
+
+    rows: Table[str, ActiveAutopilotConfig] = Factory(Table)
+
+    @needs(Need("operator", READ))
+    def autopilot(self) -> ActiveAutopilotConfig | None:
+        """Return what an operator has set. Until then each server uses its own settings."""
+        return self.rows.get("autopilot")
+
+    @needs(Need("operator", WRITE))
+    @quorum.command
+    def set_autopilot(self, config: AutopilotConfig, cas: int | None = None) -> None:
+        """Replace the autopilot's configuration."""
+        old = self.autopilot()
+        check_cas(cas, old, "the autopilot's configuration")
+        self.rows.put("autopilot", written(ActiveAutopilotConfig(config), old))

@@ -1,0 +1,23 @@
+"""The standard registry, which resembles Consul."""
+
+from __future__ import annotations
+
+from attrs import Factory, define
+
+from catalog._registry.base import BaseRegistry
+from catalog._registry.coordinates import Coordinates
+from catalog._registry.keys.part import Keys
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.transactions import Transactions
+
+
+@define
+class Registry(BaseRegistry):
+    """The replicated class of `open_catalog`. Derive from it to add tables of your own."""
+
+    services: Services = Factory(Services)
+    sessions: Sessions = Factory(Sessions)
+    keys: Keys = Factory(Keys)
+    coordinates: Coordinates = Factory(Coordinates)
+    transactions: Transactions = Factory(Transactions)

@@ -1,0 +1,360 @@
+"""The steps of transactions. Each that writes has the arguments of one command as its fields.
+
+A step returns what it has read or written. Only `ReadKey` and `ReadTree` return the values of keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar, TypeAlias
+
+import attrs
+from attrs import field, frozen
+from attrs.validators import instance_of
+
+from catalog._callers import READ, Need, needs_of
+from catalog._registry.calls import check_cas, registry
+from catalog._registry.keys.part import UNKNOWN_KEY, require_holder
+from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write
+from catalog._registry.services.part import need_to_change
+from catalog._registry.services.values import (
+    RAFT,
+    CheckState,
+    Instance,
+    Node,
+    NodeCheck,
+    NodeView,
+    Service,
+)
+from catalog._registry.sessions.values import SessionRecord
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import Refusal, Refused
+from catalog.limits import check_index, check_name, check_optional_name
+
+Value: TypeAlias = KeyValue | NodeView | Instance | NodeCheck
+
+
+@frozen
+class _Step:
+    reads_only: ClassVar[bool] = False
+    CALLS: ClassVar[str]
+    """The part and the method that get the step's fields."""
+
+    def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
+        """Return the permissions for this step, in the state before the whole transaction."""
+        method, part, arguments = self._call()
+        return needs_of(method, part, arguments)
+
+    def run(self) -> tuple[Value, ...]:
+        """Carry out the step, or raise `Refused`."""
+        method, part, arguments = self._call()
+        method(part, **arguments)
+        return self._written()
+
+    def _written(self) -> tuple[Value, ...]:
+        return ()
+
+    def _call(self) -> tuple[Callable[..., Any], object, dict[str, Any]]:
+        path, name = self.CALLS.split(".")
+        part = getattr(registry(), path)
+        arguments = {one.name: getattr(self, one.name) for one in attrs.fields(type(self))}
+        return getattr(type(part), name), part, arguments
+
+
+@frozen
+class _Read(_Step):
+    reads_only: ClassVar[bool] = True
+
+    def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
+        """Need nothing: the result has only what the caller may read."""
+        return []
+
+    def run(self) -> tuple[Value, ...]:
+        """Return the result of the method."""
+        method, part, arguments = self._call()
+        return (method(part, **arguments),)
+
+
+# Keys.
+
+
+@frozen
+class _KeyStep(_Step):
+    key: str
+
+    def __attrs_post_init__(self) -> None:
+        check_key(self.key)
+
+    def _entry(self) -> KeyValue | None:
+        entry: KeyValue | None = registry().keys.entries.get(self.key)
+        return entry
+
+    def _written(self) -> tuple[Value, ...]:
+        return () if (entry := self._entry()) is None else (evolve_unchecked(entry, value=b""),)
+
+
+@frozen
+class PutKey(_KeyStep):
+    """Write a key; see `Keys.put`."""
+
+    CALLS = "keys.put"
+    value: bytes
+    flags: int = field(default=0, kw_only=True)
+    cas: int | None = field(default=None, kw_only=True)
+
+    def __attrs_post_init__(self) -> None:
+        check_write(self.key, self.value, self.flags, self.cas)
+
+
+@frozen
+class DeleteKey(_KeyStep):
+    """Delete a key, or all keys that start with it; see `Keys.delete`."""
+
+    CALLS = "keys.delete"
+    cas: int | None = field(default=None, kw_only=True)
+    recurse: bool = field(default=False, kw_only=True)
+
+    def __attrs_post_init__(self) -> None:
+        check_deletion(self.key, self.cas, recurse=self.recurse)
+
+
+@frozen
+class _LockStep(_KeyStep):
+    value: bytes
+    session: str = field(validator=check_name)
+    flags: int = field(default=0, kw_only=True)
+
+    def __attrs_post_init__(self) -> None:
+        check_write(self.key, self.value, self.flags)
+
+
+@frozen
+class Acquire(_LockStep):
+    """Write a key and hold it; see `Keys.acquire`."""
+
+    CALLS = "keys.acquire"
+
+
+@frozen
+class Release(_LockStep):
+    """Write a key that the session holds, and release it; see `Keys.release`."""
+
+    CALLS = "keys.release"
+
+
+@frozen
+class _KeyRead(_KeyStep):
+    reads_only: ClassVar[bool] = True
+
+    def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
+        """Need to read the key."""
+        return [Need("key", READ, self.key)]
+
+
+@frozen
+class ReadKey(_KeyRead):
+    """Read a key with its value."""
+
+    required: bool = True
+    """False if the transaction may go on without the key."""
+
+    def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
+        """Need the permission only where a hidden key would be taken for an absent one."""
+        return [] if self.required else [Need("key", READ, self.key)]
+
+    def run(self) -> tuple[Value, ...]:
+        """Return the key."""
+        if (entry := self._entry()) is None and self.required:
+            raise Refused(f"key {self.key!r} does not exist", UNKNOWN_KEY)
+        return () if entry is None else (entry,)
+
+
+@frozen
+class ReadTree(_Read):
+    """Read all keys under a prefix, with their values."""
+
+    prefix: str = ""
+
+    def run(self) -> tuple[Value, ...]:
+        """Return the keys."""
+        return tuple(registry().keys.entries.starting_with(self.prefix).values())
+
+
+@frozen
+class ExpectIndex(_KeyRead):
+    """Expect that a key was last changed at this index."""
+
+    index: int
+
+    def run(self) -> tuple[Value, ...]:
+        """Compare the index."""
+        check_cas(self.index, self._entry(), "key %r", self.key)
+        return self._written()
+
+
+@frozen
+class ExpectHolder(_KeyRead):
+    """Expect that this session holds a key."""
+
+    session: str = field(validator=check_name)
+
+    def run(self) -> tuple[Value, ...]:
+        """Compare the holder."""
+        require_holder(self.key, self._entry(), self.session)
+        return self._written()
+
+
+@frozen
+class ExpectAbsent(_KeyRead):
+    """Expect that a key does not exist."""
+
+    def run(self) -> tuple[Value, ...]:
+        """Look for the key."""
+        if self._entry() is not None:
+            raise Refused(f"key {self.key!r} exists", Refusal.CONFLICT)
+        return ()
+
+
+# Sessions.
+
+
+@frozen
+class CreateSession(_Step):
+    """Create a session; see `Sessions.create`."""
+
+    CALLS = "sessions.create"
+    session: SessionRecord
+
+
+@frozen
+class DestroySession(_Step):
+    """End a session; see `Sessions.destroy`."""
+
+    CALLS = "sessions.destroy"
+    session: str = field(validator=check_name)
+
+
+# Nodes, services and checks.
+
+
+@frozen
+class _CatalogWrite(_Step):
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+
+
+@frozen
+class RegisterNode(_CatalogWrite):
+    """Add a node, or replace its description; see `Services.register_node`."""
+
+    CALLS = "services.register_node"
+    node: Node = field(validator=instance_of(Node))
+    update: bool = field(default=True, kw_only=True)
+    keep_identity: bool = field(default=False, kw_only=True)
+
+    def _written(self) -> tuple[Value, ...]:
+        return (registry().services.read_node(self.node.name),)
+
+
+@frozen
+class DeregisterNode(_CatalogWrite):
+    """Remove a node with its services and checks; see `Services.deregister_node`."""
+
+    CALLS = "services.deregister_node"
+    node: str = field(validator=check_name)
+
+
+def _check_raft(_step: object, _attribute: object, service: Service) -> None:
+    if service.replication != RAFT:
+        raise ValueError("a service with gossip replication must be registered with its agent")
+
+
+@frozen
+class RegisterService(_CatalogWrite):
+    """Add a service to a known node, or replace it; see `Services.register_service`."""
+
+    CALLS = "services.register_service"
+    node: str = field(validator=check_name)
+    service: Service = field(validator=[instance_of(Service), _check_raft])
+    keep_checks: bool = field(default=False, kw_only=True)
+
+    def _written(self) -> tuple[Value, ...]:
+        return (registry().services.read_instance(self.node, self.service.id),)
+
+
+@frozen
+class DeregisterService(_CatalogWrite):
+    """Remove a service with its checks; see `Services.deregister_service`."""
+
+    CALLS = "services.deregister_service"
+    node: str = field(validator=check_name)
+    service_id: str = field(validator=check_name)
+
+
+@frozen
+class RegisterCheck(_CatalogWrite):
+    """Add or replace a check that no agent runs; see `Services.register_check`."""
+
+    CALLS = "services.register_check"
+    node: str = field(validator=check_name)
+    check: CheckState
+    service_id: str = field(default="", validator=check_optional_name)
+
+    def needs(self, earlier: Sequence[_Step]) -> list[Need]:
+        """Count a new check of a new service to the step that registers that service."""
+        wanted = super().needs(earlier)
+        if [need.resource for need in wanted] == ["node"]:  # neither of them is known
+            for step in reversed(earlier):
+                if (
+                    isinstance(step, RegisterService)
+                    and step.node.lower() == self.node.lower()
+                    and step.service.id == self.service_id
+                ):
+                    return [need_to_change(self.node, step.service.name)]
+        return wanted
+
+    def _written(self) -> tuple[Value, ...]:
+        return (registry().services.read_check(self.node, self.check.id),)
+
+
+@frozen
+class DeregisterCheck(_CatalogWrite):
+    """Remove a check; see `Services.deregister_check`."""
+
+    CALLS = "services.deregister_check"
+    node: str = field(validator=check_name)
+    check_id: str = field(validator=check_name)
+
+
+@frozen
+class ReadNode(_Read):
+    """Read a node, without its instances."""
+
+    CALLS = "services.read_node"
+    node: str = field(validator=check_name)
+
+
+@frozen
+class ReadService(_Read):
+    """Read an instance."""
+
+    CALLS = "services.read_instance"
+    node: str = field(validator=check_name)
+    service_id: str = field(validator=check_name)
+
+
+@frozen
+class ReadCheck(_Read):
+    """Read a check."""
+
+    CALLS = "services.read_check"
+    node: str = field(validator=check_name)
+    check_id: str = field(validator=check_name)
+
+
+Step: TypeAlias = (
+    (PutKey | DeleteKey | Acquire | Release | ReadKey | ReadTree)
+    | (ExpectIndex | ExpectHolder | ExpectAbsent | CreateSession | DestroySession)
+    | (RegisterNode | DeregisterNode | RegisterService | DeregisterService)
+    | (RegisterCheck | DeregisterCheck | ReadNode | ReadService | ReadCheck)
+)
+"""Any step of a transaction."""

@@ -1,0 +1,89 @@
+"""Named deadlines in cluster time, for the parts that are `quorum.lowlevel.Expiring`.
+
+Cluster time stands still without a leader, but not while the leader's process is paused. Nobody can
+renew a lease then, and all of them would expire as soon as the leader goes on. So a lease has two
+halves, and the second begins only when a tick has noticed the end of the first. After any pause its
+holder thus has half of its time to renew it. A holder that renews in the first half causes no tick.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from logging import WARNING
+from math import inf, nextafter
+from typing import Final
+
+from attrs import Factory, define, frozen
+
+from catalog._log import log_event
+from catalog._registry.calls import now
+from quorum.batteries import Table
+
+RETRY_SECONDS: Final = 10.0  # part of the replicated behaviour: it must not change
+"""If the registry's reaction to an expiry fails, that is tried again after this time."""
+
+
+@frozen
+class Timer:
+    """A deadline."""
+
+    due: float
+    """Cluster time in seconds."""
+    then: float
+    """The seconds of a lease's second half, if that has not begun; otherwise 0."""
+
+
+@define
+class Timers:
+    """Deadlines by name, and in the order of their times."""
+
+    by_name: Table[str, Timer] = Factory(Table)
+    by_time: Table[tuple[float, str], str] = Factory(Table)
+
+    def start(self, name: str, seconds: float, then: float = 0.0) -> None:
+        """Set a deadline, in place of any with this name."""
+        self.stop(name)
+        due = now().time + seconds
+        self.by_name.put(name, Timer(due, then))
+        self.by_time.put((due, name), name)
+
+    def start_lease(self, name: str, seconds: float) -> None:
+        """Set a deadline that a pause of the leader cannot use up."""
+        self.start(name, seconds / 2, then=seconds / 2)
+
+    def stop(self, name: str) -> None:
+        """Remove a deadline, if there is one."""
+        if (timer := self.by_name.pop(name)) is not None:
+            self.by_time.pop((timer.due, name))
+
+    def earliest(self) -> float | None:
+        """Return the time for the next call of `take_due`; see `Expiring.next_expiry`."""
+        return next((due for due, _ in self.by_time.scan(limit=1)), None)
+
+    def take_due(self) -> list[str]:
+        """Remove the deadlines that have passed, and return their names."""
+        names = []
+        for name in self.by_time.scan(stop=(nextafter(now().time, inf), "")).values():
+            if then := self.by_name[name].then:
+                self.start(name, then)
+            else:
+                self.stop(name)
+                names.append(name)
+        return names
+
+
+def end_due(timers: Timers, end: Callable[[str], object], describe: Callable[[str], str]) -> None:
+    """Call `end` for each deadline that has passed. One that fails does not delay the others.
+
+    `end` must undo its writes if it raises, as a command does. `describe` names a deadline's
+    subject for the log, because the name itself may be a secret.
+    """
+    for name in timers.take_due():
+        try:
+            end(name)
+        except (MemoryError, RecursionError, ImportError, OSError):
+            raise  # other servers may not have this error
+        except Exception as error:  # noqa: BLE001 - it comes from the application's reaction
+            text = "%(subject)s cannot expire: %(error)s"
+            log_event(WARNING, "expiry_refused", text, subject=describe(name), error=repr(error))
+            timers.start(name, RETRY_SECONDS)

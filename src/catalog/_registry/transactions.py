@@ -1,0 +1,154 @@
+"""Transactions: several steps in one log entry, of which all are carried out or none.
+
+The steps run in order, and each sees the effects of earlier ones; see `catalog._registry.steps`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from attrs import define, frozen
+
+import quorum
+from catalog._callers import Need, needs
+from catalog._registry.calls import caller, now, registry
+from catalog._registry.keys.values import KeyValue
+from catalog._registry.steps import Step, Value
+from catalog.errors import CatalogError, PermissionDenied, Refusal, Refused
+from catalog.limits import STEPS_MAX
+
+RESULT_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change
+"""The size limit for the keys that one transaction reads.
+
+The read that exceeds it still succeeds, and later reads fail. So a transaction with many reads
+cannot make an arbitrarily large result.
+"""
+
+
+@frozen
+class StepOutcome:
+    """The outcome of one step."""
+
+    values: tuple[Value, ...] = ()
+    """The values that it has read or written, if the caller may see them; none after a failure."""
+    code: str = ""
+    """The reason for its refusal, such as "conflict"; empty if it was not refused."""
+    detail: str = ""
+
+    @property
+    def ok(self) -> bool:
+        """True if this step was not refused."""
+        return not self.code
+
+
+@frozen
+class Outcome:
+    """The outcome of a transaction."""
+
+    index: int
+    """Reads at this index or later see its effect."""
+    parts: tuple[StepOutcome, ...]
+
+    @property
+    def ok(self) -> bool:
+        """True if all steps were carried out; otherwise none was."""
+        return not self.code
+
+    @property
+    def code(self) -> str:
+        """The code of the first refusal, if there is one."""
+        return next((part.code for part in self.parts if part.code), "")
+
+    @property
+    def detail(self) -> str:
+        """An explanation of the first refusal, if there is one."""
+        for number, part in enumerate(self.parts, 1):
+            if part.code:
+                step = f"step {number} of {len(self.parts)}"
+                return f"{step}: {part.detail}; nothing of the transaction was done"
+        return ""
+
+
+class Aborted(Refused, CatalogError):
+    """A step of a transaction was refused, and nothing has changed. `outcome` has each step's."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__(outcome.detail, outcome.code)
+        self.outcome = outcome
+
+
+def check_steps(steps: Sequence[Step]) -> None:
+    """Raise `ValueError` for a transaction that is empty or too long."""
+    if not 0 < len(steps) <= STEPS_MAX:
+        raise ValueError(f"a transaction has 1 to {STEPS_MAX} steps, not {len(steps)}")
+
+
+def _needs_of_each(steps: tuple[Step, ...]) -> list[list[Need]]:
+    check_steps(steps)
+    return [step.needs(steps[:number]) for number, step in enumerate(steps)]
+
+
+def _needs_of_all(_self: Transactions, steps: tuple[Step, ...]) -> list[Need]:
+    return [need for each in _needs_of_each(steps) for need in each]
+
+
+@define
+class Transactions:
+    """The part of a registry that runs transactions on its keys, sessions and services."""
+
+    @needs(_needs_of_all)
+    @quorum.command
+    def apply(self, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:
+        """Carry out all steps, or none. Without `values` a success has no parts: it is faster."""
+        try:
+            outcome = self._apply(steps)
+        except Aborted as aborted:
+            return aborted.outcome
+        return outcome if values else Outcome(outcome.index, ())
+
+    @needs(_needs_of_all)
+    def read(self, steps: tuple[Step, ...]) -> Outcome:
+        """Like `apply`, without a log entry, for steps that only read."""
+        if not all(step.reads_only for step in steps):
+            raise ValueError("a step of this transaction writes: use `Transactions.apply`")
+        return _attempt(steps, registry().indexes.latest())
+
+    @needs()
+    def denials(self, steps: tuple[Step, ...]) -> Outcome:
+        """Return an outcome that only says which steps the caller may not take."""
+        parts = []
+        for wanted in _needs_of_each(steps):
+            try:
+                caller().require(*wanted)
+                parts.append(StepOutcome())
+            except PermissionDenied as error:
+                parts.append(StepOutcome((), Refusal.DENIED.value, str(error)))
+        return Outcome(0, tuple(parts))
+
+    @quorum.command
+    def _apply(self, steps: tuple[Step, ...]) -> Outcome:
+        """This is a command of its own, so that its exception undoes the steps."""
+        if not (outcome := _attempt(steps, now().index)).ok:
+            raise Aborted(outcome)
+        return outcome
+
+
+def _attempt(steps: tuple[Step, ...], index: int) -> Outcome:
+    """Try each step, also after a refusal, so that the caller learns of all problems."""
+    check_steps(steps)
+    parts, size, too_large = [], 0, f"a transaction returns at most {RESULT_BYTES_MAX} bytes"
+    for step in steps:
+        if size > RESULT_BYTES_MAX and step.reads_only:
+            parts.append(StepOutcome((), Refusal.TOO_LARGE.value, too_large))
+            continue
+        try:
+            values = step.run()
+        except Refused as refused:
+            parts.append(StepOutcome((), refused.code, refused.detail))
+        else:
+            size += sum(len(it.key) + len(it.value) for it in values if isinstance(it, KeyValue))
+            parts.append(StepOutcome(caller().visible(values) or ()))
+    if not all(part.ok for part in parts):
+        parts = [StepOutcome((), part.code, part.detail) for part in parts]
+    return Outcome(index, tuple(parts))

@@ -1,0 +1,161 @@
+"""The way to the servers of one data centre: a client of quorum, or the replica in this process."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
+from random import Random
+from typing import Any, Final, TypeAlias
+
+import trio
+
+import quorum
+from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ServersNeeded, Unavailable
+from quorumkit._errors import reason_of
+from quorumkit._waiting_room import WaitingRoom
+
+Handle: TypeAlias = "quorum.Client[Any] | quorum.Replica[Any]"
+"""Both have `do`, `read`, `look_with_age`, `watch`, `with_token` and `part`."""
+OpenStream: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
+
+DIAGNOSIS_SECONDS: Final = 1.0
+"""The longest search for the reason why a call has failed."""
+LEARNED_ADDRESS: Final = "this address is used only within its own data centre"
+"""Why a client does not dial what the servers of another data centre have told it."""
+UNUSED_ROUTES_MAX: Final = 64
+"""Routes to data centres that were named, but never reached."""
+
+
+class Route:
+    """Opens a client at its first use, and explains why a call has not reached the servers.
+
+    Args:
+        nursery: runs the client.
+        connect: opens it.
+        diagnose: raises the reason why the servers cannot answer, if there is one.
+
+    """
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        connect: Callable[[], AbstractAsyncContextManager[quorum.Client[Any]]],
+        diagnose: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.watches = WaitingRoom()
+        """They are sent away when `handle` has another result."""
+        self.client: quorum.Client[Any] | None = None
+        self.parts: dict[Hashable, Any] = {}
+        """The results of `Servers.part_with`."""
+        self._nursery, self._connect, self._diagnose = nursery, connect, diagnose
+        self._opening = trio.Lock()
+
+    @property
+    def is_closed(self) -> bool:
+        """True once the agent or the connection has ended."""
+        return self._nursery.cancel_scope.cancel_called
+
+    async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - for subclasses
+        """Return what takes the next call. The client moves between the servers by itself."""
+        if self.is_closed:
+            raise NoServers("this agent or client is closed")
+        if self.client is None:
+            await self._check()
+            async with self._opening:
+                self.client = self.client or await self._nursery.start(self._stay_connected)
+        assert self.client is not None, "it was just opened"
+        return self.client
+
+    async def explain(self, error: Unavailable) -> CatalogError:
+        """Return the error for the user, such as `NoLeader` with what is known of the voters."""
+        with trio.move_on_after(DIAGNOSIS_SECONDS):
+            try:
+                await self._diagnose()
+            except (NoLeader, NoServers, NoPath, ServersNeeded) as reason:
+                return reason
+            except CatalogError:
+                pass  # the first error says more
+        return self._unexplained(error)
+
+    def _unexplained(self, error: Unavailable) -> CatalogError:
+        return NoServers(reason_of(error))
+
+    async def _check(self) -> None:
+        """Raise an error if waiting for the servers cannot help."""
+
+    async def _stay_connected(self, task_status: trio.TaskStatus[quorum.Client[Any]]) -> None:
+        async with self._connect() as client:
+            task_status.started(client)
+            await trio.sleep_forever()
+
+
+class _DistantRoute(Route):
+    _has_failed = False
+    """After a failure, calls do not wait for a data centre that gossip knows to be down."""
+
+    async def handle(self, *, stale: bool = False) -> Handle:
+        if self._has_failed:
+            await self._check()
+            self._has_failed = False
+        return await super().handle(stale=stale)
+
+    async def explain(self, error: Unavailable) -> CatalogError:
+        self._has_failed = True
+        return await super().explain(error)
+
+    async def _check(self) -> None:
+        with suppress(NoLeader):  # they may be holding an election
+            await self._diagnose()
+
+    def _unexplained(self, error: Unavailable) -> CatalogError:
+        return NoPath(f"no server of that data centre has answered: {reason_of(error)}")
+
+
+class DistantRoutes:
+    """The routes to other data centres. Both functions get the name of one; see `Route`."""
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        connect: Callable[[str], AbstractAsyncContextManager[quorum.Client[Any]]],
+        diagnose: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._nursery, self._connect, self._diagnose = nursery, connect, diagnose
+        self._routes: dict[str, Route] = {}
+
+    def to(self, datacenter: str) -> Route:
+        """Return the route to a data centre."""
+        if datacenter not in self._routes:
+            unused = [name for name, route in self._routes.items() if route.client is None]
+            if len(unused) >= UNUSED_ROUTES_MAX:
+                del self._routes[unused[0]]
+            self._routes[datacenter] = _DistantRoute(
+                self._nursery,
+                partial(self._connect, datacenter),
+                partial(self._diagnose, datacenter),
+            )
+        return self._routes[datacenter]
+
+
+@asynccontextmanager
+async def open_client(
+    addresses: Callable[[], Iterable[str]],
+    open_stream: OpenStream,
+    registry_type: type,
+    hold: float,
+    random: Random,
+) -> AsyncIterator[quorum.Client[Any]]:
+    """Open a client whose streams have passed the handshake of an agent's port."""
+
+    async def open_or_fail(address: str) -> trio.abc.Stream:
+        try:
+            return await open_stream(address)
+        except CatalogError as error:  # after any other class, its watches might give up
+            raise ConnectionError(reason_of(error)) from error
+
+    own_random = Random(random.getrandbits(64))
+    async with quorum.connect(
+        addresses, registry_type, timeout=hold, open_stream=open_or_fail, random=own_random
+    ) as client:
+        yield client

@@ -1,0 +1,390 @@
+"""The calls of one token to the replicated class of one data centre.
+
+    await servers.do(Keys.put, "colour", b"red")
+    reply = await servers.query(ReadOptions(after=index), Keys.get, "colour")
+
+`quorum` does the batching, the retries and the sessions. This module finds the part that has a
+method, adds the options of Consul's reads, and says what is wrong if no server answers.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
+from copy import copy as copy_of
+from functools import cache, partial
+from itertools import count
+from math import inf
+from operator import attrgetter
+from pathlib import Path
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, get_origin, get_type_hints
+
+import trio
+from attrs import evolve, field, frozen
+
+import quorum
+from catalog._registry.base import BaseRegistry
+from catalog._registry.calls import Reply
+from catalog._registry.indexes import Indexes
+from catalog._servers.copies import Copies, Copy
+from catalog._servers.options import Consistency, ReadOptions
+from catalog._servers.route import Handle, Route
+from catalog._unchecked import evolve_unchecked
+from catalog.errors import (
+    DISABLED,
+    IN_PRIMARY,
+    NO_TOKEN,
+    AccessDisabled,
+    CallRefused,
+    CatalogError,
+    NoServers,
+    Overloaded,
+    PermissionDenied,
+    ProtocolError,
+    Refused,
+    TokenNotFound,
+    Unavailable,
+)
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+REPEAT_SECONDS: Final = 15.0
+"""A copy is kept so long after a blocking query, because its reader usually asks again."""
+CACHE_SECONDS: Final = 600.0
+"""A copy is kept so long after a cached read."""
+FIRST_COPY_SECONDS: Final = 0.25
+"""The first cached read waits up to this long for its copy, so that the second one finds it."""
+MOVE_SECONDS: Final = 5.0
+"""A blocking query gives its copy so long to find another server, and then asks one itself."""
+OUTAGE_SECONDS: Final = 1.0
+"""It waits at least so long, so that its reader does not ask all the time in an outage."""
+CURRENT_SECONDS: Final = 3.0
+"""A server whose state is older than this counts as having no leader."""
+RETRY_SECONDS: Final = 0.25
+"""The pause of a watch after an error that waiting may cure."""
+PARTS_MAX: Final = 1024
+"""The handles that a route keeps, each for one method and one token."""
+
+NOT_IN_THEIR_CLASS: Final = re.compile(
+    r" has no (method|command) | is new in this release| runs a release (without|that cannot) "
+)
+"""Finds the errors by which `quorum` says that the servers' class lacks something. They are plain
+`TypeError`s and `ValueError`s, like those of a bug, so only their texts tell them apart."""
+
+
+@frozen
+class Servers:
+    """The servers of one data centre, as the holder of one token sees them."""
+
+    routes: Callable[[str], Route]
+    """Returns the route to a data centre, or raises `NoPath` or `ServersNeeded`."""
+    copies: Copies
+    registry_type: type
+    token: str | None = field(default="", repr=False)
+    """`None` stands for a server's own authority, and works only through its replica."""
+    datacenter: str = ""
+    """Empty for the data centre of this agent."""
+    is_redirected: bool = False
+    """True once a call is sent on to the primary data centre, which happens only once."""
+
+    def at(self, datacenter: str) -> Servers:
+        """Return the servers of another data centre."""
+        return evolve(self, datacenter=datacenter)
+
+    def with_token(self, token: str | None) -> Servers:
+        """Return the same servers for the holder of another token."""
+        return self if token == self.token else evolve(self, token=token)
+
+    async def do(
+        self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Apply a command exactly once, and return its result."""
+        result: T = await self._call("do", command, args, kwargs)
+        return result
+
+    async def read(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Return the result of a query. It has all earlier writes."""
+        result: T = await self._call("read", query, args, kwargs)
+        return result
+
+    async def look_with_age(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[T, float]:
+        """Return what any server has, also without a leader, and its age in seconds."""
+        try:
+            result: tuple[T, float] = await self._call("look_with_age", query, args, kwargs)
+        except TokenNotFound:  # it may be newer than that server's state
+            return await self.read(query, *args, **kwargs), 0.0
+        return result
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Results[T]:
+        """Iterate over the results of a query: the present one, and each later one that differs."""
+        return Results(self, query, args, kwargs)
+
+    async def query(
+        self,
+        options: ReadOptions,
+        query: Callable[Concatenate[Any, P], Reply[T]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Reply[T]:
+        """Return the reply of a query with hashable arguments. It may wait, or be cached."""
+        ask = partial(self._ask, options, query, args, kwargs)
+        if options.after is not None:
+            with self.following(REPEAT_SECONDS, query, *args, **kwargs) as copy:
+                return await self._wait(copy, ask, options.after, options)
+        if options.max_age is not None:
+            with self.following(CACHE_SECONDS, query, *args, **kwargs) as copy:
+                return await _cached(copy, ask, options.max_age)
+        return await ask()
+
+    async def backup(self, path: str | Path) -> int:
+        """Save the state to a file, and return the index of its last entry."""
+        route = self.routes(self.datacenter)
+        handle: Any = await route.handle()
+        try:
+            if isinstance(handle, quorum.Client):
+                return int(await handle.with_token(self.token or "").backup(path))
+            await self.read(BaseRegistry.check_operator)
+            return int(await handle.server.backup(path))
+        except (Unavailable, PermissionDenied, quorum.Stopped) as error:
+            raise await _explained(error, route, writes=False) from error
+
+    def following(
+        self, linger: float, query: Callable[..., Reply[Any]], /, *args: Any, **kwargs: Any
+    ) -> AbstractContextManager[Copy]:
+        """Keep the shared copy of a result current during a block, and `linger` seconds more."""
+        key = self.datacenter, self.token, query, args, *kwargs.items()
+        return self.copies.reading(key, partial(Results, self, query, args, kwargs), linger)
+
+    async def _ask(
+        self, options: ReadOptions, query: Callable[..., Reply[T]], args: Any, kwargs: Any
+    ) -> Reply[T]:
+        if options.consistency is Consistency.STALE:
+            reply, age = await self.look_with_age(query, *args, **kwargs)
+            # An infinite age is that of a server that has not caught up since its start.
+            if age < inf and (options.max_stale is None or age <= options.max_stale):
+                return evolve_unchecked(reply, age=age, known_leader=age < CURRENT_SECONDS)
+        return await self.read(query, *args, **kwargs)
+
+    async def _wait(
+        self, copy: Copy, ask: Callable[[], Awaitable[Reply[T]]], after: int, options: ReadOptions
+    ) -> Reply[T]:
+        """Return a reply as soon as its index is above `after`: a blocking query."""
+        deadline = trio.current_time() + options.wait
+        if not (copy.connected and copy.reply and copy.reply.index == after):
+            with trio.move_on_at(deadline):
+                await copy.begun.wait()
+            first = await ask()
+            if first.index > after or (first.index < after and await self._is_unknown(after)):
+                return first
+        with trio.move_on_at(deadline):
+            await _until_above(copy, after)
+            if copy.reply is not None and copy.reply.index > after:
+                return copy.reply
+        is_stale = options.consistency is Consistency.STALE and options.max_stale is None
+        if is_stale and copy.connected and copy.reply is not None and copy.reply.index == after:
+            return evolve_unchecked(copy.reply, age=copy.age)  # so idle subscribers cost no reads
+        return await ask()
+
+    async def _is_unknown(self, index: int) -> bool:
+        """Return whether an index is of an earlier cluster, whose data is lost."""
+        with trio.move_on_after(OUTAGE_SECONDS), suppress(Unavailable):
+            return await self.read(Indexes.is_unknown, index)
+        return False
+
+    async def _call(self, how: str, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        route = self.routes(self.datacenter)
+        if how == "look_with_age":
+            await trio.lowlevel.checkpoint()  # a replica answers without one
+        for attempt in count():
+            handle = await route.handle(stale=how == "look_with_age")
+            part = self.part_with(method, handle, route)
+            try:
+                return await getattr(part, how)(method, *args, **kwargs)
+            except Refused as error:
+                if type(error) is Refused:  # from a query in this process
+                    raise CallRefused(error.detail, error.code) from error
+                raise
+            except quorum.ClusterRecovered as error:  # the next attempt reaches the new cluster
+                if how == "do" and error.in_doubt:
+                    raise quorum.Indeterminate(error.reason) from error
+            except (Unavailable, PermissionDenied, quorum.Stopped) as error:
+                if not attempt and how == "read" and _was_paused(error, handle, route):
+                    continue
+                if primary := _primary_in(error, self):
+                    return await primary._call(how, method, args, kwargs)  # noqa: SLF001 - its own class
+                raise await _explained(error, route, writes=how == "do") from error
+            except (TypeError, ValueError) as error:
+                _raise_if_lacking(error)
+                raise
+        raise AssertionError("the attempts do not end")
+
+    def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
+        """Return the handle of the part that has a method, for this token."""
+        key = method, whole, self.token
+        if (part := route.parts.get(key)) is None:
+            if len(route.parts) >= PARTS_MAX:
+                route.parts.clear()
+            part = route.parts[key] = self._find_part(method, whole)
+        return part
+
+    def _find_part(self, method: Callable[..., Any], whole: Handle) -> Any:
+        whole = whole if self.token is None else whole.with_token(self.token)
+        choose = _parts_of(self.registry_type).get(method)
+        name = getattr(method, "__qualname__", "")
+        if choose is None and self.token is not None and not _has_method(self.registry_type, name):
+            raise ProtocolError(
+                f"{self.registry_type.__name__} has no public method {name}, nor a part with it: "
+                f"give `connect` or `open_catalog` the class that has it"
+            )
+        return whole if choose is None else whole.part(choose)
+
+
+class Results(AsyncIterator[T], Generic[T]):
+    """The changing result of a query. It waits through outages; a cancelled step misses nothing."""
+
+    def __init__(self, servers: Servers, query: Callable[..., T], args: Any, kwargs: Any) -> None:
+        self._servers, self._query, self._args, self._kwargs = servers, query, args, kwargs
+        self._watch: Any = None
+        self._handle: Handle | None = None
+        self._last: list[T] = []
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, in which the last result may be out of date."""
+        watch = self._watch  # another thread may ask, while the trio thread replaces it
+        return watch is not None and bool(watch.connected)
+
+    async def __anext__(self) -> T:
+        while True:
+            route = self._servers.routes(self._servers.datacenter)
+            try:
+                with route.watches.waiting():
+                    result = await self._next(route)
+            except (Unavailable, quorum.Stopped) as error:
+                self._watch = None
+                if route.is_closed:
+                    raise NoServers("this agent or client is closed") from error
+                await trio.sleep(RETRY_SECONDS)
+            except PermissionDenied as error:
+                if (primary := _primary_in(error, self._servers)) is None:
+                    raise _denial(error) from error
+                self._servers, self._watch = primary, None
+            except TypeError as error:
+                _raise_if_lacking(error)
+                raise
+            else:
+                if self._last != [result]:  # a new watch begins with the result that is known
+                    self._last = [result]
+                    return result
+
+    async def _next(self, route: Route) -> T:
+        handle = await route.handle()
+        if self._watch is None or handle is not self._handle:
+            self._watch = None
+            if handle is not route.client:  # so that no result is older than an earlier one
+                await handle.read(nothing)
+            part = self._servers.part_with(self._query, handle, route)
+            self._watch = part.watch(self._query, *self._args, **self._kwargs)
+            self._handle = handle
+        result: T = await anext(self._watch)
+        return result
+
+
+def nothing(_registry: object) -> None:
+    """Be the query of a read that only waits for a replica, or measures its age."""
+
+
+async def _until_above(copy: Copy, after: int) -> None:
+    """Wait for a higher index. Return early in an outage, or if the indexes have gone back."""
+    rewinds = copy.rewinds
+
+    def has_news() -> bool:
+        return copy.rewinds != rewinds or (copy.reply is not None and copy.reply.index > after)
+
+    while not has_news():
+        if copy.connected:
+            await copy.until(lambda: has_news() or not copy.connected)
+            continue
+        patience = max(trio.current_time() + OUTAGE_SECONDS, copy.lost_at + MOVE_SECONDS)
+        with trio.move_on_at(patience) as outage:
+            await copy.until(lambda: has_news() or copy.connected)
+        if outage.cancelled_caught:
+            return
+
+
+async def _cached(copy: Copy, ask: Callable[[], Awaitable[Reply[T]]], max_age: float) -> Reply[T]:
+    """Return the copy's reply if it is current enough, or if no server answers."""
+    if copy.reply is None or (copy.connected and copy.age > max_age):
+        try:
+            reply = await ask()
+        except Unavailable:
+            if copy.reply is None:
+                raise
+        else:
+            with trio.move_on_after(FIRST_COPY_SECONDS):
+                await copy.until(lambda: copy.reply is not None)
+            return reply
+    await trio.lowlevel.checkpoint()
+    return evolve_unchecked(copy.reply, age=copy.age, known_leader=copy.connected, cached=True)
+
+
+def _was_paused(error: Exception, handle: Any, route: Route) -> bool:
+    """Return true if a replica has timed out although it has a leader, as in a busy process."""
+    is_timeout = type(error) is Unavailable and handle is not route.client
+    return is_timeout and handle.server.leader is not None
+
+
+def _primary_in(error: Exception, servers: Servers) -> Servers | None:
+    """Return the servers that manage the tokens, if those of a secondary data centre refuse to."""
+    before, _, primary = str(error).partition(IN_PRIMARY)
+    if before or not primary or servers.is_redirected:
+        return None
+    return evolve(servers, datacenter=primary, is_redirected=True)
+
+
+async def _explained(error: Exception, route: Route, *, writes: bool) -> Exception:
+    """Return one of quorum's errors as a user of the registry gets it."""
+    if isinstance(error, quorum.Stopped):
+        in_doubt = writes and error.in_doubt
+        return quorum.Indeterminate(error.reason) if in_doubt else NoServers(error.reason)
+    if isinstance(error, Unavailable):
+        return copy_of(error) if isinstance(error, Overloaded) else await route.explain(error)
+    return _denial(error)
+
+
+def _raise_if_lacking(error: Exception) -> None:
+    """Raise `ProtocolError` if the servers lack a method, so that callers need not catch bugs."""
+    if not isinstance(error, CatalogError) and NOT_IN_THEIR_CLASS.search(str(error)):
+        raise ProtocolError(str(error)) from error
+
+
+def _denial(error: Exception) -> Exception:
+    if str(error) == DISABLED:
+        return AccessDisabled(DISABLED)
+    return (TokenNotFound if str(error).endswith(NO_TOKEN) else PermissionDenied)(str(error))
+
+
+def _has_method(registry_type: type, qualified_name: str) -> bool:
+    return hasattr(registry_type, qualified_name.rpartition(".")[2])
+
+
+@cache
+def _parts_of(registry_type: type) -> dict[object, Callable[[Any], Any]]:
+    """Return, for each method of a part of a registry, a function that selects that part."""
+    return {
+        method: attrgetter(name)
+        for name, kind in get_type_hints(registry_type).items()
+        if isinstance(kind, type) and get_origin(kind) is None
+        for base in kind.__mro__[:-1]
+        for method in vars(base).values()
+        if callable(method)
+    }

@@ -1,0 +1,84 @@
+"""Opens an agent on this machine: `catalog._node.compose` with sockets, TLS and files."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from attrs import evolve
+
+import rumor
+from catalog._agent import Agent, LeaderWork, for_node
+from catalog._cluster.data_directory import open_data_directory
+from catalog._cluster.sockets import open_network
+from catalog._config.agent import AgentConfig
+from catalog._config.node_id import with_node_id
+from catalog._config.open_ports import check_protection
+from catalog._config.tls import Trust
+from catalog._node.compose import compose
+from catalog._node.control import Reloader
+from catalog._node.running import NodeOptions
+from catalog._registry.base import BaseRegistry
+from catalog._registry.standard import Registry
+from quorumkit._addresses import format_address
+from quorumkit._system import require_trio
+
+
+@asynccontextmanager
+async def open_catalog(
+    config: AgentConfig,
+    registry: BaseRegistry | None = None,
+    *,
+    on_leader: Iterable[LeaderWork] = (),
+    discover: rumor.Discovery | None = None,
+    reload: Reloader | None = None,
+) -> AsyncIterator[Agent]:
+    """Run an agent until the block ends.
+
+    A server is ready before its cluster has formed: calls are held for `config.hold` seconds. Use
+    `Agent.wait_leader` to wait for longer. At the end of the block a leader hands over, and a
+    server saves its state, so that no old command runs again at its next start.
+
+    Args:
+        config: the settings; they say whether the agent is a server, and where the others are.
+        registry: a new object of the replicated class, by default `Registry()`. All agents of a
+            cluster have the same class. Use the agent instead of this object from now on.
+        on_leader: async functions that only the leader runs: after its election, after changes of
+            the members, and after the seconds that they return. Each gets the agent, whose commands
+            and queries then need no token. It is cancelled when the leadership ends.
+        discover: an async function that returns more addresses to join, for example from the API
+            of a cloud. It is called at each attempt.
+        reload: an async function that reads the program's configuration again (`catalog reload`),
+            and returns a line for each change.
+
+    Raises:
+        ConfigError: the agent would be open to other machines without a secret, TLS or `insecure`.
+        StartError: the agent cannot start: its port is in use, its directory belongs to another
+            agent or cluster, or no address in `join` answers.
+        AgentFailed: the agent had to stop; the block was cancelled.
+
+    """
+    require_trio("catalog")
+    check_protection(config)
+    config, trust = with_node_id(config), config.trust()
+    options = NodeOptions(
+        on_leader=[for_node(work) for work in on_leader],
+        trust=trust if isinstance(trust, Trust) else None,
+        wall_clock=time.time,
+    )
+    registry = Registry() if registry is None else registry
+    async with AsyncExitStack() as stack:
+        home = await stack.enter_async_context(open_data_directory(config))
+        network = await stack.enter_async_context(open_network(config, trust))
+        wan = None
+        if config.bind_wan is not None:
+            wan = await stack.enter_async_context(open_network(config, trust, config.bind_wan))
+            config = evolve(config, advertise_wan=format_address(wan.address))
+        node = await stack.enter_async_context(
+            compose(
+                config, registry, network, home, options, wan=wan, discover=discover, reload=reload
+            )
+        )
+        yield Agent(node)
+        await node.hand_over()

@@ -1,0 +1,54 @@
+"""Changes values without their validators, and validates those that have arrived.
+
+A value is validated when a user makes it, and again when a call with it arrives at an agent or a
+server. What was accepted then is in the log and in snapshots, and must mean the same to every later
+release, however strict its validators are. So commands change values with `evolve_unchecked`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, TypeVar
+
+import attrs
+
+from quorumkit._caching import per_type
+
+T = TypeVar("T")
+
+_SCALARS = {str, int, float, bool, bytes, type(None)}
+_COLLECTIONS = (tuple, list, set, frozenset)
+_MAPPINGS = (dict, Mapping)  # the test for a `dict` is much faster
+
+
+def evolve_unchecked(original: T, /, **changes: object) -> T:
+    """Return a copy of a frozen attrs value with some fields changed, as `attrs.evolve` does."""
+    kind: Any = original.__class__
+    copy: T = object.__new__(kind)
+    assign = object.__setattr__.__get__(copy)
+    for name in _names(kind):
+        assign(name, changes[name] if name in changes else getattr(original, name))
+    return copy
+
+
+def validate(value: Any) -> None:
+    """Run the validators of all attrs classes in a decoded value, which decoding does not do."""
+    kind = value.__class__
+    if kind in _SCALARS:
+        return
+    parts: Iterable[Any]
+    if names := _names(kind):
+        attrs.validate(value)
+        parts = [getattr(value, name) for name in names]
+    elif isinstance(value, _COLLECTIONS):
+        parts = value
+    else:
+        parts = value.values() if isinstance(value, _MAPPINGS) else ()
+    for part in parts:
+        if part.__class__ not in _SCALARS:
+            validate(part)
+
+
+@per_type
+def _names(kind: Any) -> tuple[str, ...]:
+    return tuple(field.name for field in attrs.fields(kind)) if attrs.has(kind) else ()

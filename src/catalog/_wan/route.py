@@ -1,0 +1,240 @@
+"""The way to other data centres.
+
+    a program → an agent here → a server here in the WAN pool → a server there
+
+The methods that agents offer are passed on as calls. For the replicated class each hop only copies
+bytes, so the caller is an ordinary client of the servers there, with its own sessions and watches.
+Each hop has the handshake of its port. Nothing is passed on to a third data centre.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from random import Random
+from typing import Any, Final
+
+import trio
+
+from catalog._callers import WRITE, Caller, Need, needs
+from catalog._cluster.keyring import change_keys, need_for_keys
+from catalog._cluster.members import KnownAgents
+from catalog._cluster.wan_names import wan_name
+from catalog._config.agent import AgentConfig
+from catalog._members import KeyAction, KeysReport
+from catalog._port.connections import Connections
+from catalog._port.network import REGISTRY, join_streams
+from catalog._port.offers import AgentCall, call_of, offered
+from catalog._wan.pool import Pool
+from catalog._wan.view import Datacenter, WanMember, WanView
+from catalog.errors import (
+    Indeterminate,
+    NoLeader,
+    NoPath,
+    NoServers,
+    Overloaded,
+    ServersNeeded,
+    Unavailable,
+)
+from quorumkit._addresses import Address
+from quorumkit._errors import reason_of
+
+LOOK_SECONDS: Final = 0.5
+"""The longest age of the view of the other data centres by which a call is sent."""
+TUNNELS_MAX: Final = 1024
+"""The clients of other data centres whose bytes one agent copies."""
+
+
+class Wan:
+    """One agent's way to the other data centres. `pool` is `None` unless it has `bind_wan`."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        agents: KnownAgents,
+        connections: Connections,
+        pool: Pool | None,
+        random: Random,
+    ) -> None:
+        self._config, self._agents, self._connections = config, agents, connections
+        self._pool = pool
+        self._leaderless: dict[str, Address] = {}
+        """By data centre: the server that found no leader. Perhaps it alone is cut off."""
+        self._tunnels = 0
+        self._turn = random.randrange(1 << 16)
+        """Counts the streams, so that they spread, and a client that redials gets a new server."""
+
+    @offered(to_anyone=True)
+    async def datacenters(self, caller: Caller) -> tuple[Datacenter, ...]:
+        """List all data centres, the nearest first."""
+        if self._pool is not None:
+            return self._pool.view().datacenters()
+        if not (self._config.serverless or self._is_alone):
+            found: tuple[Datacenter, ...] = await self._ask_gateway(caller, Wan.datacenters)
+            return found
+        home = self._config.datacenter
+        servers = [
+            WanMember(wan_name(one.name, home), home, one.address, one.health, None)
+            for one in self._agents.present.values()
+            if one.server
+        ]
+        return WanView(home, servers).datacenters()
+
+    @offered()
+    @needs(Need("operator", WRITE))
+    async def join(self, caller: Caller, addresses: tuple[str, ...]) -> int:
+        """Join the servers of other data centres at these addresses; count their answers.
+
+        One is enough: all servers of both data centres then join each other.
+        """
+        if self._pool is None:
+            return int(await self._ask_gateway(caller, Wan.join, addresses))
+        return await self._pool.join(addresses)
+
+    @offered()
+    @needs(Need("operator", WRITE))
+    async def force_leave(self, caller: Caller, name: str) -> None:
+        """Declare that a failed server (`name.datacenter`) has left; else raise `ValueError`."""
+        if self._pool is None:
+            await self._ask_gateway(caller, Wan.force_leave, name)
+        else:
+            await self._pool.force_leave(name)
+
+    @offered(any_datacenter=True)
+    @needs(need_for_keys)
+    async def change_keys(
+        self,
+        caller: Caller,
+        action: KeyAction = KeyAction.LIST,
+        key: bytes = b"",
+        *,
+        force: bool = False,
+    ) -> KeysReport:
+        """Like `Membership.change_keys`, for the gossip between the data centres."""
+        if self._pool is not None:
+            return await change_keys(self._pool.gossip, self._config, action, key, force=force)
+        report: KeysReport = await self._ask_gateway(
+            caller, Wan.change_keys, action, key, force=force
+        )
+        return report
+
+    async def ask(self, call: AgentCall) -> Any:
+        """Return the answer of a server in the data centre that the call names."""
+        _check_forwardable(call)
+        there, hold = call.datacenter, self._config.hold
+        if self._pool is None:
+            return await self._connections.send_to_any(self._gateways, call, hold)
+        pool, connections = self._pool, self._pool.network.connections
+
+        def addresses() -> list[Address]:
+            found = [one.address for one in _servers(pool, there)]
+            return [one for one in found if one != self._leaderless.get(there)] or found
+
+        with _naming(there, servers := _servers(pool, there)):
+            hold = hold if servers[0].alive else 0.0
+            try:
+                return await connections.send_to_any(addresses, call, hold)
+            except NoLeader:
+                self._leaderless[there] = await connections.reach(addresses())
+                raise
+            except NoServers:
+                self._leaderless.pop(there, None)
+                raise
+
+    def check_arrival(self, call: AgentCall) -> None:
+        """Raise `ValueError` for a call at the WAN port that this server must not answer."""
+        _check_forwardable(call)
+        if call.datacenter != self._config.datacenter:
+            raise ValueError(
+                f"a request for data centre {call.datacenter!r} came to "
+                f"{self._config.datacenter!r}, which does not forward it"
+            )
+
+    async def open_stream(self, there: str) -> trio.abc.Stream:
+        """Return a stream to quorum's service at a server of another data centre."""
+        if self._pool is None:
+            return await self._open_next(self._connections, self._gateways(), there)
+        with _naming(there, servers := _servers(self._pool, there)):
+            best = [one.address for one in servers if one.health is servers[0].health]
+            return await self._open_next(self._pool.network.connections, best, there)
+
+    async def tunnel(self, there: str, accept: Callable[[], Awaitable[trio.abc.Stream]]) -> None:
+        """Copy the bytes between a client and another data centre, until either end closes.
+
+        Both ends close a silent stream, so the tunnel needs no timeout of its own.
+        """
+        if self._tunnels >= TUNNELS_MAX:
+            raise Overloaded(f"{self._config.name} has {TUNNELS_MAX} clients of other data centres")
+        self._tunnels += 1
+        try:
+            async with await self.open_stream(there) as far:
+                await join_streams(await accept(), far)
+        finally:
+            self._tunnels -= 1
+
+    async def _open_next(
+        self, connections: Connections, addresses: list[Address], there: str
+    ) -> trio.abc.Stream:
+        if not addresses:
+            raise NoServers("no server is known: check that this agent has joined its cluster")
+        self._turn += 1
+        return await connections.open_stream(
+            addresses[self._turn % len(addresses)], REGISTRY, there
+        )
+
+    async def _ask_gateway(
+        self, caller: Caller, method: Callable[..., Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        call = call_of(method, args, kwargs, caller.token)
+        return await self._connections.send_to_any(self._gateways, call, self._config.hold)
+
+    @property
+    def _is_alone(self) -> bool:
+        living = [one for one in self._agents.present.values() if one.server and one.alive]
+        return bool(living) and not any(one.metadata.wan for one in living)
+
+    def _gateways(self) -> list[Address]:
+        """Return the servers of this data centre that are in the WAN pool."""
+        if self._config.serverless:
+            raise ServersNeeded("only servers reach other data centres; this agent is serverless")
+        if self._is_alone:
+            raise NoPath(
+                f"data centre {self._config.datacenter!r} is alone: none of its servers has "
+                f"bind_wan, where it would meet others"
+            )
+        present = self._agents.present.values()
+        return [one.address for one in present if one.server and one.alive and one.metadata.wan]
+
+
+def _servers(pool: Pool, there: str) -> list[WanMember]:
+    """Return the servers to ask in another data centre; raise `NoPath` if it is unknown."""
+    if servers := pool.view(age=LOOK_SECONDS).servers(there) or pool.view().servers(there):
+        return servers
+    raise NoPath(
+        f"no data centre {there!r} is known, only {', '.join(pool.view().names)}: correct the "
+        f"name, or join it (catalog join --wan)"
+    )
+
+
+@contextmanager
+def _naming(there: str, servers: list[WanMember]) -> Iterator[None]:
+    """Let the errors of a call name the data centre, and say why it was not reached."""
+    try:
+        yield
+    except NoServers as error:
+        failed = not servers[0].alive
+        why = "all of them have failed, as seen from here" if failed else "the link may be cut"
+        raise NoPath(
+            f"no server of data centre {there!r} was reached: {why} (the last attempt: "
+            f"{reason_of(error)})"
+        ) from error
+    except (Unavailable, Indeterminate) as error:
+        raise type(error)(f"data centre {there!r}: {reason_of(error)}") from error
+
+
+def _check_forwardable(call: AgentCall) -> None:
+    if not call.offer.any_datacenter:
+        raise ValueError(
+            f"{call.offer.name} concerns one agent, and is not forwarded to another data centre: "
+            f"ask an agent there"
+        )

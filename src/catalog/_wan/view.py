@@ -1,0 +1,118 @@
+"""A view of the WAN gossip pool: the servers of all data centres with their distances.
+
+It is made again from gossip whenever it is needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from math import inf
+from statistics import median
+
+from attrs import frozen
+
+import rumor
+from catalog._members import Member, MemberHealth, Role
+from quorumkit._addresses import Address, format_address
+
+
+@frozen
+class WanServer:
+    """A server in the WAN gossip pool."""
+
+    member: Member
+    """Its name is `server.datacenter`; its address is the one for other data centres."""
+    coordinate: rumor.Coordinate | None
+    """Its network coordinate in the pool; `None`: nothing was measured yet."""
+
+
+@frozen
+class Datacenter:
+    """A data centre, as a server sees it."""
+
+    name: str
+    distance: float | None
+    """The median round-trip time to its servers in seconds; 0: the server's own data centre;
+    `None`: nothing was measured yet."""
+    servers: tuple[WanServer, ...]
+    """Sorted by name, including those that failed or left, until gossip forgets them."""
+
+
+@frozen
+class WanMember:
+    """A server in the pool."""
+
+    name: str
+    """`server.datacenter`."""
+    datacenter: str
+    address: Address
+    health: MemberHealth
+    distance: float | None
+    """The round-trip time in seconds; `None`: nothing was measured yet."""
+    point: rumor.Coordinate | None = None
+    """Its network coordinate."""
+
+    @property
+    def alive(self) -> bool:
+        """True if requests can be sent to it."""
+        return self.health.alive
+
+    def to_server(self) -> WanServer:
+        """Return it as a result for users."""
+        where = format_address(self.address)
+        member = Member(self.name, where, Role.SERVER, self.datacenter, self.health, {})
+        return WanServer(member, self.point)
+
+
+class WanView:
+    """All data centres, as a server of one of them sees them."""
+
+    def __init__(self, home: str, seen: Iterable[WanMember]) -> None:
+        self._home = home
+        self.seen: Mapping[str, WanMember] = {one.name: one for one in seen}
+        """All members by name."""
+        self._there: dict[str, list[WanMember]] = {home: []}
+        for one in self.seen.values():
+            self._there.setdefault(one.datacenter, []).append(one)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The data centres that can be reached, sorted."""
+        return tuple(
+            sorted(name for name in self._there if name == self._home or self.servers(name))
+        )
+
+    def servers(self, datacenter: str) -> list[WanMember]:
+        """Return the servers of a data centre to ask: healthy ones first, then by distance.
+
+        If all have failed, return one: it may be alive again without gossip knowing it yet.
+        """
+        there = sorted(
+            self._there.get(datacenter, ()),
+            key=lambda one: (one.health is MemberHealth.SUSPECT, _or_far(one.distance)),
+        )
+        failed = [one for one in there if one.health is MemberHealth.FAILED]
+        return [one for one in there if one.alive] or failed[:1]
+
+    def datacenters(self) -> tuple[Datacenter, ...]:
+        """Return all data centres: this one, then the others, the nearest first."""
+        found = [
+            Datacenter(
+                name,
+                0.0 if name == self._home else _median(there),
+                tuple(one.to_server() for one in sorted(there, key=lambda one: one.name)),
+            )
+            for name, there in self._there.items()
+        ]
+        return tuple(
+            sorted(found, key=lambda one: (one.name != self._home, _or_far(one.distance), one.name))
+        )
+
+
+def _median(there: Iterable[WanMember]) -> float | None:
+    known = [one.distance for one in there if one.alive and one.distance is not None]
+    return median(known) if known else None
+
+
+def _or_far(distance: float | None) -> float:
+    return inf if distance is None else distance

@@ -1,0 +1,338 @@
+"""Real nodes in one process, for tests that crash and partition them.
+
+async def test_a_claim_survives_the_leader(autojump_clock):
+    async with open_cluster(Gpus) as cluster:
+        await cluster.nodes["c1"].do(Gpus.claim, "h100", "training")
+        await cluster.crash((await cluster.leader()).name)
+        assert await cluster.nodes["c1"].read(Gpus.free, "h100") == ()
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext
+from random import Random
+from typing import Final, TypeAlias, TypeVar
+from uuid import UUID
+
+import trio
+import trio.testing
+from attrs import define, field
+
+import quorum
+import quorum.storage
+import rumor
+from catalog._agent import Agent, LeaderWork, for_node
+from catalog._api import Client
+from catalog._client.remote import HOLD_SECONDS, RemoteAgent
+from catalog._cluster.bootstrap import BootstrapState
+from catalog._cluster.data_directory import DataDirectory
+from catalog._config.agent import AgentConfig
+from catalog._config.autopilot import AutopilotConfig
+from catalog._node.compose import compose
+from catalog._node.running import NodeOptions
+from catalog._node.server import RunningServer
+from catalog._port.handshake import Handshake
+from catalog._registry.base import BaseRegistry
+from catalog._registry.standard import Registry
+from catalog.testing._network import Network, Transports
+from quorum.testing import simulate_crash
+from quorumkit._addresses import Address, format_address
+from quorumkit._nursery import background_tasks
+from quorumkit._simulation.scheduling import without_threads
+
+LOOK_SECONDS: Final = 0.1
+"""The interval at which `Cluster` polls."""
+COMPARISON_SECONDS: Final = 4.0
+"""The time that the servers get to compare their last states."""
+WAIT_SECONDS_MAX: Final = 120.0
+"""Virtual time after which `Cluster.leader` and `Cluster.settle` give up."""
+RAFT: Final = quorum.Config(
+    heartbeat=0.1,
+    election_timeout=0.6,
+    tail_entries=10,
+    tuning=evolve(quorum.Config().tuning, snapshot_entries=40),
+)
+"""Snapshots are so frequent that a server that was away restores one."""
+
+T = TypeVar("T")
+Configure: TypeAlias = Callable[[AgentConfig], AgentConfig]
+MakeRegistry: TypeAlias = Callable[[], BaseRegistry]
+
+
+@define
+class _Disk(DataDirectory):
+    """A data directory in memory, which outlives its node."""
+
+    storage: quorum.storage.Storage | None = None
+
+    def open_storage(self) -> quorum.storage.Storage:
+        if self.storage is None:
+            self.storage = super().open_storage()
+        return self.storage
+
+
+@define
+class _Machine:
+    config: AgentConfig
+    address: Address
+    disk: _Disk
+    registry: MakeRegistry
+    scope: trio.CancelScope | None = None
+    """Cancels the node; `None`: it does not run."""
+    ended: trio.Event = field(factory=trio.Event)
+
+
+class Cluster:
+    """Nodes that can be crashed, restarted and partitioned; made by `open_cluster`."""
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        registry: MakeRegistry,
+        voters: Sequence[str],
+        *,
+        random: Random,
+        configure: Configure,
+        application: Callable[[Agent], Awaitable[object]] | None,
+        options: NodeOptions,
+    ) -> None:
+        self.nodes: dict[str, Agent] = {}
+        """The running agents by name."""
+        self._nursery = nursery
+        self._registry, self._options = registry, options
+        self._random = random
+        self._configure = configure
+        self._application = application
+        self._network = Network(Random(random.getrandbits(64)))
+        self._seeds = {name: self._network.add(name) for name in voters}
+        self._machines: dict[str, _Machine] = {}
+
+    @property
+    def servers(self) -> list[RunningServer]:
+        """The running servers that take part in Raft."""
+        return [one.node.server for one in self.nodes.values() if one.node.server is not None]
+
+    async def start(self, name: str, registry: MakeRegistry | None = None) -> Agent:
+        """Start a node, unless it runs; return it once it has joined the others.
+
+        A node that has run before keeps its data. A new one is a server if its name begins with
+        `s`. `registry` replaces the class that it had, as in an upgrade.
+        """
+        self.start_soon(name, registry)
+        problem = f"{name} has not joined the others, or has left again,"
+        return await _until(lambda: self.nodes.get(name), problem)
+
+    def start_soon(self, name: str, registry: MakeRegistry | None = None) -> None:
+        """Start a node as `start` does, without waiting for it."""
+        machine = self._machines.get(name) or self._install(name)
+        if machine.scope is None:
+            machine.registry = registry or machine.registry
+            machine.scope, machine.ended = trio.CancelScope(), trio.Event()
+            self._nursery.start_soon(self._run, machine, machine.scope)
+
+    async def crash(self, name: str) -> None:
+        """Stop a node without telling the others. Only the data of a server remains."""
+        machine = self._machines[name]
+        if machine.scope is not None:
+            if (node := self.nodes.get(name)) and node.raft:
+                self.compare()
+                simulate_crash(node.raft)
+            machine.scope.cancel()
+            await machine.ended.wait()
+
+    @asynccontextmanager
+    async def connect(
+        self, *names: str, token: str = "", hold: float = HOLD_SECONDS
+    ) -> AsyncIterator[Client]:
+        """Connect to these agents as `catalog.connect` does. No partition concerns the client."""
+        addresses = [self._machines[name].address for name in names]
+        kind, random = type(self._registry()), Random(self._random.getrandbits(64))
+        async with background_tasks() as nursery:
+            connections = self._network.connections("", Handshake("", ""), nursery)
+            agent = RemoteAgent(
+                connections, addresses, nursery, kind, hold=hold, token=token, random=random
+            )
+            await agent.start(wait=False)
+            yield Client(agent)
+
+    def partition(self, *names: str, one_way: bool = False) -> None:
+        """Cut these nodes off from all others until `heal`; `one_way`: they still hear them."""
+        self._network.cut(names, one_way=one_way)
+
+    def lose(self, share: float) -> None:
+        """Lose this share (0 to 1) of gossip's datagrams and Raft's messages until `heal`."""
+        self._network.lose(share)
+
+    def heal(self) -> None:
+        """End all partitions and losses."""
+        self._network.heal()
+
+    async def leader(self) -> Agent:
+        """Wait until exactly one running server leads, and return its agent."""
+
+        def find() -> Agent | None:
+            leaders = [one for one in self.nodes.values() if one.raft and one.raft.is_leader]
+            return leaders[0] if len(leaders) == 1 else None
+
+        return await _until(find, "there is no leader")
+
+    async def settle(self) -> None:
+        """Wait until all running servers have applied the same entries, and `compare` them."""
+        await self.leader()
+
+        def equally_far() -> bool:
+            if len(self.servers) < sum(one.node.config.server for one in self.nodes.values()):
+                return False
+            last = max(server.raft.statistics().last_index for server in self.servers)
+            return all(server.raft.applied_index == last for server in self.servers)
+
+        await _until(equally_far, "the servers have not applied the same entries")
+        await self.wait_compared()
+
+    async def wait_compared(self) -> None:
+        """Give the servers a moment to compare the states that they have now, and `compare`."""
+        goal = min((server.raft.applied_index for server in self.servers), default=0)
+        with trio.move_on_after(COMPARISON_SECONDS):
+            while len(self.servers) > 1:
+                self.compare()
+                if all(server.raft.statistics().compared >= goal for server in self.servers):
+                    return
+                await trio.sleep(LOOK_SECONDS)
+
+    def compare(self) -> None:
+        """Raise `AssertionError` if the servers have found that their states differ."""
+        for server in self.servers:
+            if (difference := server.raft.statistics().last_difference) is not None:
+                raise AssertionError(
+                    f"{server.raft.id} reports different states: {difference}. A command uses a "
+                    f"clock, random numbers, the order of a set, or state outside the registry"
+                )
+
+    def _install(self, name: str) -> _Machine:
+        address = self._seeds.get(name) or self._network.add(name)
+        config = AgentConfig(
+            name,
+            server=name.startswith("s"),
+            bootstrap_expect=len(self._seeds) if name in self._seeds else 0,
+            node_id=str(UUID(int=self._random.getrandbits(128), version=4)),
+            bind=format_address(address),
+            join=[format_address(one) for one in self._seeds.values() if one != address],
+            retry_join=3600.0,
+            gossip=rumor.Config.local(),
+            raft=RAFT,
+            autopilot=AutopilotConfig(interval=2.0),
+        )
+        config = self._configure(config)
+        disk = _Disk(None, BootstrapState(name, config.cluster))
+        machine = self._machines[name] = _Machine(config, address, disk, self._registry)
+        return machine
+
+    async def _run(self, machine: _Machine, scope: trio.CancelScope) -> None:
+        config, random = machine.config, Random(self._random.getrandbits(64))
+        try:
+            with scope:
+                async with background_tasks() as nursery:
+                    handshake = Handshake(config.cluster, config.name, config.datacenter)
+                    network = Transports(self._network, machine.address, handshake, nursery)
+                    async with compose(
+                        config,
+                        machine.registry(),
+                        network,
+                        machine.disk,
+                        self._options,
+                        random=random,
+                    ) as node:
+                        agent = self.nodes[config.name] = Agent(node)
+                        if self._application is not None:
+                            node.nursery.start_soon(self._application, agent)
+                        await node.left.wait()
+        finally:
+            self.nodes.pop(config.name, None)
+            machine.scope = None
+            machine.ended.set()
+
+
+@asynccontextmanager
+async def open_cluster(
+    registry: MakeRegistry = Registry,
+    *,
+    on_leader: Sequence[LeaderWork] = (),
+    servers: int = 3,
+    clients: int = 1,
+    seed: int = 0,
+    configure: Configure = lambda config: config,
+    application: Callable[[Agent], Awaitable[object]] | None = None,
+) -> AsyncIterator[Cluster]:
+    """Run agents on a network in memory, from their first leader on.
+
+    Use trio's `MockClock` (pytest-trio: `autojump_clock`), so that timeouts take no time. With that
+    clock, `trio.to_thread.run_sync` calls its function directly while the block lasts.
+
+    Args:
+        registry: the replicated class, or a function that makes a new object of it.
+        on_leader: see `open_catalog`.
+        servers: the number of servers that bootstrap the cluster; they are `s1`, `s2` and so on.
+        clients: the number of other members; they are `c1`, `c2` and so on.
+        seed: determines the random decisions of the nodes and of the network.
+        configure: takes the settings of a node, and returns those to use.
+        application: runs on each node after each of its starts, and is cancelled by a crash.
+
+    Raises:
+        AssertionError: two replicas differ, or an offered method or the leader's work has raised an
+            unexpected exception, which is the cause. The error of a node ends the block too.
+
+    """
+    voters = [f"s{number + 1}" for number in range(servers)]
+    names = [*voters, *(f"c{number + 1}" for number in range(clients))]
+    is_virtual = isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock)
+    with without_threads() if is_virtual else nullcontext(), _raising_logged_faults():
+        async with background_tasks() as nursery:
+            cluster = Cluster(
+                nursery,
+                registry,
+                voters,
+                random=Random(seed),
+                configure=configure,
+                application=application,
+                options=NodeOptions(on_leader=[for_node(one) for one in on_leader], check=1),
+            )
+            for name in names:
+                cluster.start_soon(name)
+            for name in names:
+                await cluster.start(name)
+            await _until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
+            await cluster.leader()
+            yield cluster
+            await cluster.wait_compared()
+
+
+async def _until(find: Callable[[], T | None], problem: str) -> T:
+    """Return the first true result of a function."""
+    deadline = trio.current_time() + WAIT_SECONDS_MAX
+    while not (found := find()):
+        if trio.current_time() > deadline:
+            raise AssertionError(f"{problem} after {WAIT_SECONDS_MAX:g} s")
+        await trio.sleep(LOOK_SECONDS)
+    return found
+
+
+@contextmanager
+def _raising_logged_faults() -> Iterator[None]:
+    """Fail for an exception that a node has logged and survived, as in an offered method."""
+    faults: list[logging.LogRecord] = []
+
+    def note(record: logging.LogRecord) -> bool:
+        if record.exc_info and record.levelno >= logging.ERROR:
+            faults.append(record)
+        return True
+
+    log = logging.getLogger("catalog")
+    log.addFilter(note)
+    try:
+        yield
+    finally:
+        log.removeFilter(note)
+        if faults and (cause := faults[0].exc_info):
+            raise AssertionError(f"{faults[0].getMessage()}: {cause[1]!r}") from cause[1]

@@ -1,0 +1,170 @@
+"""One network in memory for gossip, Raft and calls, which can be partitioned.
+
+Gossip and Raft use the networks of `rumor` and `quorum`. Calls use the real connections on
+streams in memory, so every command and result is encoded as in production.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from math import inf
+from random import Random
+from typing import Any, Final
+
+import trio
+from trio.testing import (
+    MemoryReceiveStream,
+    MemorySendStream,
+    memory_stream_pair,
+    memory_stream_pump,
+)
+
+import quorum
+import quorum.net
+import rumor
+import rumor.testing
+from catalog._port.connections import Connections
+from catalog._port.handshake import Handshake
+from catalog._port.offers import Offers
+from catalog._port.serving import Answer, Serving
+from quorumkit._addresses import Address, parse_address
+
+DELAY_SECONDS: Final = 0.002
+"""The time that a request, an answer or a message of Raft travels."""
+
+
+class Network:
+    """The links between all nodes."""
+
+    def __init__(self, random: Random) -> None:
+        self.gossip = _GossipNetwork(self, random)
+        self.raft = _RaftNetwork(self, random)
+        self.listening: dict[Address, trio.MemorySendChannel[trio.abc.Stream]] = {}
+        """The nodes that accept connections."""
+        self._random = random
+        self._names: dict[Address, str] = {}
+        self._cuts: set[tuple[str, str]] = set()
+
+    def add(self, name: str) -> Address:
+        """Return the address of a new node."""
+        high, low = divmod(len(self._names) + 1, 256)
+        address = f"127.1.{high}.{low}", 8300
+        self._names[address] = name
+        return address
+
+    def name_at(self, address: Address) -> str:
+        """Return the name of the node with an address; empty if there is none."""
+        return self._names.get(address, "")
+
+    def reaches(self, source: str, target: str) -> bool:
+        """Return whether messages pass from one node to another."""
+        return (source, target) not in self._cuts
+
+    def cut(self, group: Iterable[str], *, one_way: bool) -> None:
+        """Lose all that a group sends to the others, and unless `one_way` all that it is sent."""
+        inside = set(group)
+        pairs = {(one, other) for one in inside for other in set(self._names.values()) - inside}
+        self._cuts |= pairs if one_way else pairs | {(other, one) for one, other in pairs}
+
+    def lose(self, share: float) -> None:
+        """Lose this share of gossip's datagrams and Raft's messages."""
+        self.gossip.loss = self.raft.loss = share
+
+    def heal(self) -> None:
+        """Let everything pass again."""
+        self._cuts.clear()
+        self.lose(0.0)
+
+    def connections(self, name: str, handshake: Handshake, nursery: trio.Nursery) -> Connections:
+        """Return the connections of the node or the client with a name."""
+        random, open_stream = Random(self._random.getrandbits(64)), partial(self._connect, name)
+        return Connections(nursery, handshake, random=random, open_stream=open_stream)
+
+    async def _connect(self, source: str, where: str) -> trio.abc.Stream:
+        """Open a stream. After data was lost in one direction, no more arrives."""
+        target = self.name_at(address := parse_address(where))
+        if not (self.reaches(source, target) and self.reaches(target, source)):
+            await trio.sleep_forever()
+        await trio.sleep(DELAY_SECONDS)
+        if address not in self.listening:
+            raise ConnectionRefusedError
+        near, far = memory_stream_pair()
+        self._carry(near.send_stream, far.receive_stream, source, target)
+        self._carry(far.send_stream, near.receive_stream, target, source)
+        self.listening[address].send_nowait(far)
+        return near
+
+    def _carry(
+        self, sent: MemorySendStream, received: MemoryReceiveStream, source: str, target: str
+    ) -> None:
+        broken = False
+
+        def pump() -> None:
+            nonlocal broken
+            broken = broken or not self.reaches(source, target)
+            memory_stream_pump(sent, MemoryReceiveStream() if broken else received)
+
+        async def travel() -> None:
+            await trio.sleep(DELAY_SECONDS)
+            pump()
+
+        def close() -> None:
+            with suppress(trio.BrokenResourceError):  # closing a socket never fails
+                pump()
+
+        sent.send_all_hook, sent.close_hook = travel, close
+
+
+class _GossipNetwork(rumor.testing.MemoryNetwork):
+    def __init__(self, network: Network, random: Random) -> None:
+        super().__init__(random)
+        self._network = network
+
+    def find(self, source: Address, to: Address) -> Any:
+        names = map(self._network.name_at, (source, to))
+        return super().find(source, to) if self._network.reaches(*names) else None
+
+
+class _RaftNetwork(quorum.lowlevel.MemoryNetwork):
+    def __init__(self, network: Network, random: Random) -> None:
+        super().__init__(delay=DELAY_SECONDS, random=random)
+        self._network = network
+
+    def reach(self, source: str, target: str) -> Any:
+        return super().reach(source, target) if self._network.reaches(source, target) else None
+
+
+class Transports:
+    """One node's end of the network; see `catalog._port.network.Network`."""
+
+    expects_call = False
+    """A node of the model never loses its disk."""
+
+    def __init__(
+        self, network: Network, address: Address, handshake: Handshake, nursery: trio.Nursery
+    ) -> None:
+        self._network, self._address, self._name = network, address, network.name_at(address)
+        self.connections = network.connections(self._name, handshake, nursery)
+        self.serving = Serving(handshake)
+
+    def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
+        """Open the gossip agent."""
+        open_port = self._network.gossip.open_port
+        return rumor.open_agent(name, bind=self._address, open_port=open_port, **settings)
+
+    def open_links(self) -> quorum.net.Link:
+        """Return the links of the Raft server."""
+        return self._network.raft.link(self._name)
+
+    async def serve(self, answer: Answer, offers: Offers) -> None:
+        """Answer the calls of other nodes until cancelled."""
+        arrivals, streams = trio.open_memory_channel[trio.abc.Stream](inf)
+        self._network.listening[self._address] = arrivals
+        try:
+            async with trio.open_nursery() as nursery:
+                async for stream in streams:
+                    nursery.start_soon(self.serving.serve, answer, offers, stream)
+        finally:
+            del self._network.listening[self._address]

@@ -1,0 +1,131 @@
+"""`simulate`: runs a registry and its users on real nodes, under faults from a seed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+import trio
+from attrs import frozen
+
+from catalog._agent import Agent, LeaderWork
+from catalog._registry.standard import Registry
+from catalog.errors import Indeterminate, SessionLost, Unavailable
+from catalog.testing._cluster import Cluster, Configure, MakeRegistry, open_cluster
+from quorumkit._simulation.faults import describe_partition, disturb
+from quorumkit._simulation.run import Run, describe, objection
+from quorumkit._simulation.seeds import require_valid, run_seeds
+
+EXPECTED: Final = (Unavailable, Indeterminate, SessionLost)
+"""The errors that a correct call may raise because of a fault."""
+PAUSE_SECONDS: Final = 0.5
+"""The usual pause between two repetitions of a workload."""
+FAULT_SECONDS: Final = 2.0
+"""The usual time between two faults."""
+FINISH_SECONDS: Final = 30.0
+"""The time that workloads get to end after the faults."""
+CALM_SECONDS: Final = 20.0
+"""The time without faults before the last checks, in which gossip and the autopilot converge."""
+
+
+def simulate(
+    registry: MakeRegistry = Registry,
+    *,
+    workload: Callable[[Agent], Awaitable[object]],
+    outcome: Callable[[Agent], object] | None = None,
+    on_leader: Sequence[LeaderWork] = (),
+    seeds: Iterable[int] = range(3),
+    seconds: float = 30.0,
+    servers: int = 3,
+    clients: int = 2,
+    configure: Configure = lambda config: config,
+) -> Counter[str]:
+    """Run a registry on nodes that crash, restart, lose messages and are partitioned.
+
+    All replicas must have the same state at the same index, also after they restored a snapshot.
+    Offered methods and tasks must not raise unexpected exceptions. After the faults, all nodes
+    must run again, and all servers must catch up.
+
+    Args:
+        registry: the replicated class, or a function that makes a new object of it.
+        workload: one round of the work of an application, which every node repeats; a crash cancels
+            it. It raises (`assert`) if a result is impossible. `Unavailable`, `Indeterminate`,
+            `SessionLost` and `trio.TooSlowError` only end one repetition, also if they come from a
+            nursery. It must take its random numbers from `node.random`.
+        outcome: called at the end of each run with the leader, after the workloads; raises or
+            returns False if the state is wrong. It may be async.
+        on_leader: see `open_catalog`.
+        seeds: one run each. `SIMULATE_SEED` in the environment replaces them.
+        seconds: virtual seconds of faults in each run.
+        servers: the number of servers.
+        clients: the number of other members.
+        configure: takes the settings of a node, and returns those to use.
+
+    Returns:
+        The numbers of `runs`; of `completed`, `interrupted` and `unfinished` workloads; and of
+        `crashes`, `restarts`, `partitions`, `losses` and `repairs` of the network.
+
+    Raises:
+        SimulationFailed: the run of a seed failed, and no further one was begun; or no workload
+            was completed in any run.
+
+    """
+    require_valid(seconds=seconds, servers=servers)
+    if clients < 0:
+        raise ValueError(f"clients is {clients}, must not be negative")
+
+    async def play(run: Run) -> None:
+        async def work(node: Agent) -> None:
+            await run.repeat(partial(workload, node), pause=PAUSE_SECONDS)
+
+        async with open_cluster(
+            registry,
+            on_leader=on_leader,
+            servers=servers,
+            clients=clients,
+            seed=run.seed,
+            configure=configure,
+            application=work,
+        ) as cluster:
+            names, target = sorted(cluster.nodes), _Target(cluster, run)
+            await disturb(run, target, names, seconds=seconds, interval=FAULT_SECONDS)
+            for name in names:
+                await cluster.start(name)
+            calm = trio.current_time() + CALM_SECONDS
+            await run.finish(patience=FINISH_SECONDS)
+            await trio.sleep_until(calm)
+            await cluster.settle()
+            if outcome and (error := await objection(outcome, await cluster.leader())):
+                run.fail(f"Outcome: {describe(error)}", error)
+
+    return run_seeds(play, seeds, expected=EXPECTED)
+
+
+@frozen
+class _Target:
+    """A cluster as a `Target` for faults."""
+
+    cluster: Cluster
+    run: Run
+
+    def leaders(self) -> Sequence[str]:
+        return [server.raft.id for server in self.cluster.servers if server.raft.is_leader]
+
+    async def crash(self, name: str) -> None:
+        await self.cluster.crash(name)
+
+    async def restart(self, name: str) -> None:
+        self.cluster.start_soon(name)
+
+    def partition(self, names: Sequence[str]) -> str:
+        one_way = self.run.random.random() < 0.3
+        self.cluster.partition(*names, one_way=one_way)
+        return describe_partition(names, one_way=one_way)
+
+    def lose(self, share: float) -> None:
+        self.cluster.lose(share)
+
+    def heal(self) -> None:
+        self.cluster.heal()

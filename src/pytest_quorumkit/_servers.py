@@ -1,0 +1,198 @@
+"""One set of faults for the clusters of `quorum.testing` and `catalog.testing`, in trio."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
+from typing import Any, Final
+
+import trio
+from attrs import frozen
+
+import quorum.aio
+import quorum.blocking
+import quorum.testing
+from quorum._facades import make_error
+from quorumkit._bridge.callers import Callers, MakeError
+from quorumkit._bridge.from_asyncio import AsyncioCallers
+from quorumkit._bridge.from_threads import ThreadCallers
+from quorumkit._bridge.portal import Portal, with_portal
+from quorumkit._nursery import background_tasks
+
+LEADER_SECONDS_MAX: Final = 60.0
+"""The time after which `leader` gives up."""
+CONFIRM_SECONDS: Final = 1.0
+"""The time that a server gets to prove that a majority follows it."""
+CATCH_UP_SECONDS_MAX: Final = 3.0
+"""The time that servers get to catch up after a test, which may have left them no majority."""
+LOOK_SECONDS: Final = 0.02
+
+
+@frozen(kw_only=True)
+class _Package:
+    """The operations on a cluster of one package."""
+
+    running: Mapping[str, Any]
+    """The replicas or agents, by name."""
+    rafts: Callable[[], Iterable[quorum.Server]]
+    start: Callable[[str], Awaitable[object]]
+    crash: Callable[[str], Awaitable[object]]
+    partition: Callable[..., None]
+    heal: Callable[[], None]
+    facades: Mapping[type[Callers[Any]], Callable[[Any, Any], object]]
+    make_error: MakeError
+
+
+class Servers:
+    """Servers that can be killed, restarted and partitioned."""
+
+    def __init__(self, package: _Package, nursery: trio.Nursery) -> None:
+        self.names = tuple(sorted(package.running))
+        self._package, self._nursery = package, nursery
+        self._running: dict[str, tuple[Portal, object]] = {}
+        """Each server has a portal of its own, so that the calls to it end when it is killed."""
+
+    def facade(self, name: str, callers: type[Callers[Any]]) -> object:
+        """Return a running server's replica or agent, for this kind of callers."""
+        self._check(name)
+        if name not in self._running:
+            raise LookupError(f"{name} is killed: restart it, or ask another server")
+        portal, inner = self._running[name]
+        return self._package.facades[callers](callers(portal, self._package.make_error), inner)
+
+    async def leader(self) -> str:
+        """Wait for a leader that a majority follows, and return its name.
+
+        Raises `TimeoutError` if there is none within a minute.
+        """
+        with trio.move_on_after(LEADER_SECONDS_MAX):
+            while True:
+                for server in list(self._package.rafts()):
+                    if await _leads(server):
+                        return server.id
+                await trio.sleep(LOOK_SECONDS)
+        raise TimeoutError(f"there is no leader after {LEADER_SECONDS_MAX:g} s: restart, or heal")
+
+    async def kill(self, name: str) -> None:
+        """Stop a server without telling the others. Its disk remains, and its calls fail."""
+        self._check(name)
+        if name in self._running:
+            await self._package.crash(name)
+            portal, _ = self._running.pop(name)
+            portal.end()
+
+    async def restart(self, name: str) -> None:
+        """Start a server again from its disk. If it still runs, kill it first."""
+        await self.kill(name)
+        await self._package.start(name)
+        await self.attach(name)
+
+    def partition(self, *names: str) -> None:
+        """Cut these servers off from all others, in both directions, until `heal`."""
+        self._check(*names)
+        self._package.partition(*names)
+
+    def heal(self) -> None:
+        """End all partitions."""
+        self._package.heal()
+
+    async def attach(self, name: str) -> None:
+        """Let other threads call a server that has started."""
+        self._running[name] = await self._nursery.start(_run_portal), self._package.running[name]
+
+    def _check(self, *names: str) -> None:
+        for name in names:
+            if name not in self.names:
+                raise LookupError(f"there is no server {name!r}, only {', '.join(self.names)}")
+
+
+async def _leads(server: quorum.Server) -> bool:
+    with trio.move_on_after(CONFIRM_SECONDS), suppress(quorum.QuorumError):
+        if server.is_leader:
+            await server.read_barrier()
+            return server.is_leader
+    return False
+
+
+async def _run_portal(*, task_status: trio.TaskStatus[Portal]) -> None:
+    async with with_portal(nullcontext()) as (portal, _):
+        task_status.started(portal)
+        await trio.sleep_forever()
+
+
+@asynccontextmanager
+async def open_servers(
+    make: Callable[[], Any], count: int, options: dict[str, Any]
+) -> AsyncIterator[Servers]:
+    """Run servers of a replicated class, or agents of a registry, from their first leader on."""
+    if not callable(make):
+        raise TypeError("give `quorum_cluster` one class, and not an object of it")
+    if count < 1:
+        raise ValueError(f"servers is {count}, must be at least 1")
+    open_package = _open_agents if _makes_registry(make) else _open_replicas
+    async with open_package(make, count, options) as package, background_tasks() as nursery:
+        servers = Servers(package, nursery)
+        for name in servers.names:
+            await servers.attach(name)
+        await servers.leader()
+        yield servers
+        package.heal()
+        await _catch_up(list(package.rafts()))
+
+
+def _makes_registry(make: Callable[[], Any]) -> bool:
+    kind = make if isinstance(make, type) else type(make())
+    if not issubclass(kind, quorum.Guarded):
+        return False
+    from catalog import BaseRegistry  # noqa: PLC0415 - most classes need nothing of `catalog`
+
+    return issubclass(kind, BaseRegistry)
+
+
+async def _catch_up(servers: Sequence[quorum.Server]) -> None:
+    """Let all servers apply the last commands, so that the final comparison covers them."""
+    last = max((server.applied_index for server in servers), default=0)
+    with trio.move_on_after(CATCH_UP_SECONDS_MAX):
+        for server in servers:
+            await server.wait_applied(last)
+
+
+@asynccontextmanager
+async def _open_replicas(
+    make: Callable[[], Any], count: int, options: dict[str, Any]
+) -> AsyncIterator[_Package]:
+    options = {"names": [f"s{number + 1}" for number in range(count)], **options}
+    async with quorum.testing.open_cluster(make, **options) as cluster:
+        if not cluster.replicas:
+            raise TypeError("this is a `StateMachine`: use `quorum.testing.open_cluster` for it")
+        yield _Package(
+            running=cluster.replicas,
+            rafts=cluster.servers.values,
+            start=cluster.start,
+            crash=cluster.stop,
+            partition=cluster.network.isolate,
+            heal=cluster.network.heal,
+            facades={AsyncioCallers: quorum.aio.Replica, ThreadCallers: quorum.blocking.Replica},
+            make_error=make_error,
+        )
+
+
+@asynccontextmanager
+async def _open_agents(
+    make: Callable[[], Any], count: int, options: dict[str, Any]
+) -> AsyncIterator[_Package]:
+    from catalog import aio, blocking, testing  # noqa: PLC0415 - other classes need none of it
+    from catalog._facades import ended  # noqa: PLC0415 - as above
+
+    options = {"clients": 0, **options}
+    async with testing.open_cluster(make, servers=count, **options) as cluster:
+        yield _Package(
+            running=cluster.nodes,
+            rafts=lambda: [server.raft for server in cluster.servers],
+            start=cluster.start,
+            crash=cluster.crash,
+            partition=cluster.partition,
+            heal=cluster.heal,
+            facades={AsyncioCallers: aio.Agent, ThreadCallers: blocking.Agent},
+            make_error=ended,
+        )

@@ -1,0 +1,58 @@
+"""The node program for a replicated class: a server, or a client, whose callers are asyncio tasks.
+
+Its order `load` has the field `call`, whose text is that of a `CallTemplate`. The order `call`
+makes such a call once, and `snapshot` takes a snapshot. Each is answered by an event of its name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from argparse import Namespace
+from functools import cache
+from typing import Any
+
+from quorum import aio
+from quorum._bench.calls import CallTemplate
+from quorum._bench.load import node_parser, node_settings, orders, run_load, say
+from quorum._loading import load_object
+from quorum.errors import CommandFailed
+
+
+async def serve(options: Namespace) -> None:
+    """Run the server or the client until the standard input ends."""
+    state = load_object(options.state)
+    opening: Any
+    if options.connect:
+        opening = aio.connect([options.connect], getattr(state, "__orig_class__", type(state)))
+    else:
+        opening = aio.serve(state, **node_settings(options))
+    async with opening as replica:
+        requests = cache(
+            lambda text: CallTemplate(text, state).requests(replica)
+        )  # `n` keeps counting
+        async for order in orders():
+            try:
+                match order["cmd"]:
+                    case "role":
+                        server = replica.server
+                        say(ev="role", leader=server.is_leader and server.applied_index > 0)
+                    case "load":
+                        await run_load(requests(order["call"]), order)
+                    case "call":
+                        say(ev="call", result=f"{await requests(order['call'])()!r:.100}")
+                    case "snapshot":
+                        await replica.server.take_snapshot()
+                        say(ev="snapshot")
+            except CommandFailed as error:  # its text names the class
+                say(ev="failed", text=str(error))
+            except Exception as error:  # noqa: BLE001 - the user gets it
+                say(ev="failed", text=f"{type(error).__name__}: {error}")
+
+
+if __name__ == "__main__":
+    parser = node_parser(__doc__)
+    parser.add_argument("state", metavar="MODULE:CLASS")
+    parser.add_argument("--connect", metavar="HOST:PORT", help="be a client of this server")
+    sys.stdout = sys.stderr  # what the class prints must not get between the events
+    asyncio.run(serve(parser.parse_args()))

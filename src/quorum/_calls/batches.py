@@ -1,0 +1,314 @@
+"""Calls of `do` or `read` that arrive together share one task, one request and one log entry.
+
+A batch takes calls until its task begins, which is in the next turn of the event loop. So no call
+waits for others to come, and all calls of a batch have the same deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import Context
+from copy import copy
+from math import inf
+from typing import Any, Final, Generic, TypeVar
+
+import trio
+from outcome import Error
+from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
+
+from quorum._machine.state_machine import Failed, WithoutResult, error_of
+from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, GAP
+from quorum._objects.commands import CommandMethod
+from quorum._objects.failures import as_own_type
+from quorum._trio.counters import CANCELLED, CallMeter
+from quorum.errors import CommandFailed
+from quorum.pending._futures import Result
+from quorumkit._bridge.portal import Reply
+
+R = TypeVar("R")
+
+BATCH_CALLS_MAX: Final = 128
+"""The most calls in one batch.
+
+Nothing else runs on a server while it applies a batch. With larger batches, a client and its server
+would take turns instead of working at the same time.
+"""
+
+BATCH_BYTES_MAX: Final = 128 << 10
+"""The byte limit for the calls of a batch, and for the answers in a reply.
+
+A single call or answer that is larger is sent alone.
+"""
+
+
+class Postponed(Exception):
+    """The rest of a call would block the event loop. Await `finish` for its result."""
+
+    def __init__(self, finish: Callable[[], Awaitable[Any]]) -> None:
+        self.finish = finish
+
+
+class QueuedCall(Generic[R]):
+    """One call of `do` or `read`. Any thread may create it; then only the trio thread uses it.
+
+    A trio task awaits `result`. For an asyncio task or a thread, the bridge calls `start` instead.
+    """
+
+    batch: CallBatch | None = None
+    is_over = False
+    """True if it has an outcome, or was cancelled."""
+    _outcome: Any
+    _task: Task | None = None
+    _reply: Reply[R] | None = None
+    _seconds = 0.0
+
+    def __init__(
+        self,
+        batches: Batches,
+        finish: Callable[[Any], R],
+        request: Any = GAP,
+        command: CommandMethod | None = None,
+    ) -> None:
+        """`finish` decodes the answer into the caller's result, or raises `Postponed`.
+
+        `request` is the encoded call. If the call cannot be encoded yet, it is the `Write`
+        for `encode_call`, and the call gets a batch of its own.
+        """
+        self._batches, self._finish, self.request, self.command = batches, finish, request, command
+        self.writes = batches.writes
+
+    async def result(self) -> R:
+        """Make the call, and return its result.
+
+        A lone caller sends its batch without a new task.
+        """
+        batches = self._batches
+        try:
+            if batches.is_idle:
+                await self._perform_alone()
+                answer = self._outcome.unwrap()
+            else:
+                self._task = current_task()
+                batches.add(self)
+                answer = await wait_task_rescheduled(self._abort)
+            try:
+                result = self._finish(answer)
+            except Postponed as postponed:
+                result = await postponed.finish()
+        except BaseException as error:
+            batches.meter.record(self._seconds, error)
+            raise
+        batches.meter.record(self._seconds)
+        return result
+
+    def start(self, reply: Reply[R]) -> None:
+        """Make the call. Unless it is cancelled, `reply` gets its result or its error."""
+        if not self.is_over:
+            self._reply = reply
+            self._batches.add(self)
+
+    def cancel(self) -> None:
+        """Leave the call out of further attempts. If no call is left, cancel the batch's task."""
+        batch, self.batch, self.is_over = self.batch, None, True
+        if batch is not None:
+            self._seconds, batch.has_cancelled_call = batch.waited, True
+            batch.drop_if_given_up()
+            if self._reply is not None:
+                self._batches.meter.record(self._seconds, CANCELLED)
+
+    def succeed(self, answer: bytes, seconds: float) -> None:
+        """Give the caller its result, if it still waits."""
+        if self._reply is None or self.is_over:
+            self._end(Result(answer), seconds)
+            return
+        try:
+            result = Context().run(self._finish, answer)
+        except Postponed as postponed:
+            self.batch = None
+            Context().run(self._batches.nursery.start_soon, self._resume, postponed, seconds)
+            return
+        except BaseException as error:  # noqa: BLE001 - raised where the caller waits
+            self.fail(error, seconds)
+            return
+        self.is_over, self.batch = True, None
+        self._batches.meter.record(seconds)
+        self._reply(Result(result))  # type: ignore[arg-type]  # it is a cheaper `outcome.Value`
+
+    async def _resume(self, postponed: Postponed, seconds: float) -> None:
+        try:
+            result = await postponed.finish()
+        except trio.Cancelled:
+            self.fail(self._batches.closed(False), seconds)
+            raise
+        except BaseException as error:  # noqa: BLE001 - raised where the caller waits
+            self.fail(error, seconds)
+        else:
+            self._batches.meter.record(seconds)
+            self._end(Result(result), seconds)
+
+    def fail(self, error: BaseException, seconds: float) -> None:
+        """Give the caller an error, if it still waits."""
+        if self._reply is not None and not self.is_over:
+            self._batches.meter.record(seconds, error)
+        self._end(Error(error), seconds)
+
+    def _end(self, outcome: Any, seconds: float) -> None:
+        if self.is_over:
+            return
+        self.is_over, self._seconds = True, seconds
+        self.batch = None  # break the cycle, which would keep the batch until a garbage collection
+        if self._task is not None:
+            reschedule(self._task, outcome)
+        elif self._reply is not None:
+            self._reply(outcome)
+        else:
+            self._outcome = outcome
+
+    async def _perform_alone(self) -> None:
+        batch = CallBatch(self._batches, self)
+        try:
+            if self.command is not None:
+                await trio.lowlevel.checkpoint_if_cancelled()
+            await self._batches.perform(batch)
+        except BaseException:
+            self._seconds = batch.waited
+            raise
+
+    def _abort(self, _: object) -> Abort:
+        self.cancel()
+        return Abort.SUCCEEDED
+
+
+class CallBatch:
+    """The calls that are sent together."""
+
+    scope: trio.CancelScope | None = None
+    """Cancels the task that sends this batch; None until that task has begun."""
+    has_cancelled_call = False
+
+    def __init__(self, batches: Batches, first: QueuedCall[Any]) -> None:
+        self._batches = batches
+        self.calls, first.batch = [first], self
+        self.began = trio.current_time()
+        """The time from which the timeout of its calls counts."""
+
+    @property
+    def waited(self) -> float:
+        """The seconds of the timeout that have passed."""
+        return trio.current_time() - self.began
+
+    def requests(self) -> list[bytes]:
+        """Return the calls for the next attempt. `GAP` holds the place of each that has ended."""
+        return [GAP if call.is_over else call.request for call in self.calls]
+
+    def settle(self, answers: Iterable[Any]) -> None:
+        """End each call with its answer. The answer for a `GAP` is None, and is skipped."""
+        seconds = self.waited
+        for call, answer in zip(self.calls, answers, strict=True):
+            if type(answer) is bytes:
+                call.succeed(answer, seconds)
+            elif answer is not None:
+                call.fail(_as_raised(answer), seconds)
+
+    def drop_if_given_up(self) -> None:
+        """Cancel the batch's task if a call was cancelled, and no other call still waits."""
+        if self.scope and self.has_cancelled_call and all(c.is_over for c in reversed(self.calls)):
+            self.scope.cancel()
+
+    def fail(self, error: Exception) -> None:
+        """Fail the remaining calls. Each gets a copy of the error, to keep tracebacks apart."""
+        for call in self.calls:
+            if not call.is_over:
+                own = copy(error) if len(self.calls) > 1 else error
+                own.__cause__ = error.__cause__
+                call.fail(_as_raised(own), self.waited)
+
+
+def _as_raised(answer: Exception | Failed | WithoutResult) -> Exception:
+    error = answer if isinstance(answer, Exception) else error_of(answer)
+    return as_own_type(error) if isinstance(error, CommandFailed) else error
+
+
+class Batches:
+    """Collects the calls of one kind, and performs their batches.
+
+    Args:
+        nursery: runs the tasks. Its end fails the remaining calls with the error of `closed`.
+        perform: sends a batch until it has settled all its calls, or raises an error for them.
+        closed: returns an error; its argument is True if the call may have taken effect.
+        meter: counts the calls when they end.
+        writes: False if the calls change nothing.
+        bytes_max: the size limit of a command, which may be below `BATCH_BYTES_MAX`.
+
+    """
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        perform: Callable[[CallBatch], Awaitable[None]],
+        closed: Callable[[bool], Exception],
+        *,
+        meter: CallMeter,
+        writes: bool,
+        bytes_max: float = inf,
+    ) -> None:
+        self.nursery, self._perform, self.closed = nursery, perform, closed
+        self.meter = meter
+        self.writes, self._bytes_max = writes, bytes_max
+        self._open: CallBatch | None = None
+        """The batch that takes further calls."""
+        self._room = 0.0
+        self._running = 0
+        self._was_alone = True
+
+    @property
+    def is_idle(self) -> bool:
+        """True if calls come one at a time: none is under way, and the last one was alone."""
+        return self._was_alone and not self._running and self._open is None
+
+    def add(self, call: QueuedCall[Any]) -> None:
+        """Add a call to the open batch if it fits, or else to a new one."""
+        batch = self._open
+        is_alone = type(call.request) is not bytes
+        size = inf if is_alone else len(call.request) + CALL_OVERHEAD_BYTES
+        if batch is not None and size <= self._room and len(batch.calls) < BATCH_CALLS_MAX:
+            batch.calls.append(call)
+            call.batch = batch
+            self._room -= size
+            return
+        batch, room = (
+            self._start(CallBatch(self, call)),
+            min(BATCH_BYTES_MAX, self._bytes_max) - size,
+        )
+        if room > 0:
+            self._open, self._room = batch, room
+
+    async def perform(self, batch: CallBatch) -> None:
+        """Send a batch in this task, and end all its calls."""
+        self._was_alone = len(batch.calls) == 1
+        self._running += 1
+        try:
+            await self._perform(batch)
+        except Exception as error:  # noqa: BLE001 - raised where the callers wait
+            batch.fail(error)
+        finally:
+            self._running -= 1
+
+    def _start(self, batch: CallBatch) -> CallBatch:
+        if self.nursery.cancel_scope.cancel_called:
+            raise self.closed(False)
+        self.nursery.start_soon(self._run, batch)
+        return batch
+
+    async def _run(self, batch: CallBatch) -> None:
+        if batch is self._open:
+            self._open = None
+        batch.calls = [call for call in batch.calls if not call.is_over]
+        if not batch.calls:
+            return
+        try:
+            with trio.CancelScope() as batch.scope:
+                await self.perform(batch)
+        except BaseException:
+            batch.fail(self.closed(self.writes))
+            raise

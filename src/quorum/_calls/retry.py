@@ -1,0 +1,125 @@
+"""The retry policy: retryable errors, backoff and the deadline.
+
+All requests that are repeated go through `retry`: those of sessions, of replicas and of readers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from math import inf
+from random import Random
+from typing import Final, TypeVar
+
+import trio
+
+from quorum.errors import (
+    ChangeRefused,
+    Indeterminate,
+    ProposalError,
+    QuorumError,
+    Stopped,
+    Unavailable,
+)
+from quorumkit._errors import reason_of
+
+T = TypeVar("T")
+
+BACKOFF_MIN: Final = 0.01
+"""Seconds before the second attempt; doubled for each that follows."""
+
+BACKOFF_MAX: Final = 1.0
+"""Seconds between attempts, at most."""
+
+
+class FinalError(Exception):
+    """An attempt failed, and no further one can succeed.
+
+    `make_error` returns the error for the caller. Its argument is True if an earlier attempt may
+    have taken effect.
+    """
+
+    def __init__(self, make_error: Callable[[bool], Exception]) -> None:
+        super().__init__()
+        self.make_error = make_error
+
+
+async def retry(
+    attempt: Callable[[], Awaitable[T]],
+    *,
+    random: Random,
+    timeout: float = inf,  # noqa: ASYNC109 - the error must say what became of the attempts
+    waited: float = 0.0,
+    writes: bool = True,
+) -> T:
+    """Call `attempt` until it returns, and return its result.
+
+    Args:
+        attempt: makes one request, and ends by itself within `timeout`. `Unavailable`,
+            `Indeterminate` and `Stopped` lead to another attempt, `FinalError` and all other errors
+            do not.
+        random: varies the pauses, so that clients do not retry at the same moment.
+        timeout: seconds after which it gives up. An attempt that begins late is cancelled then. The
+            first one usually needs no cancel scope, which would slow each command.
+        waited: seconds of the timeout that the caller has already spent in a queue.
+        writes: False if the attempts change nothing, so that their outcome is never in doubt.
+
+    Raises:
+        Unavailable: the time is over, and no attempt has had an effect.
+        Indeterminate: an attempt may have taken effect, and then the time was over, or another one
+            was refused. A refusal says that nothing was written, which would not be true.
+
+    """
+    last: QuorumError | None = None
+    began, in_doubt = trio.current_time() - waited, False
+    for pause in pauses(random):
+        try:
+            if waited < BACKOFF_MIN:
+                return await attempt()
+            return await within(timeout - waited, attempt)
+        except FinalError as final:
+            raise final.make_error(in_doubt) from None
+        except (Indeterminate, Stopped) as error:
+            in_doubt = writes
+            is_cut_short = not writes and trio.current_time() >= began + timeout
+            # A timeout says less than the error of the attempt before.
+            last = last if last and is_cut_short else error
+        except Unavailable as error:
+            last = error
+        except (TypeError, ValueError, ChangeRefused) as error:
+            if not in_doubt:
+                raise
+            raise indeterminate("a repetition of the request was refused", error) from error
+        seconds = trio.current_time() - began
+        if seconds + pause > timeout:
+            raise unavailable(seconds, last, in_doubt=in_doubt) from last
+        await trio.sleep(pause)
+        waited = trio.current_time() - began
+    raise AssertionError("pauses do not end")
+
+
+async def within(seconds: float, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Make an attempt; cancel it and raise `Indeterminate` if it has not ended in time."""
+    with trio.move_on_after(max(seconds, BACKOFF_MIN)):
+        return await attempt()
+    raise Indeterminate("the request has got no answer in time")
+
+
+def pauses(random: Random) -> Iterator[float]:
+    """Yield the seconds to wait between attempts, without end: doubling, and varied at random."""
+    pause = BACKOFF_MIN
+    while True:
+        yield pause * random.uniform(0.5, 1.0)
+        pause = min(2 * pause, BACKOFF_MAX)
+
+
+def unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> ProposalError:
+    """Return the error for a request whose time is over, with the error of its last attempt."""
+    what = f"no success within {seconds:.0f} s"
+    if in_doubt:
+        return indeterminate(what, last)
+    return Unavailable(f"{what}. The last error: {reason_of(last)}")
+
+
+def indeterminate(what: str, last: Exception) -> Indeterminate:
+    """Return the error for a request that may have happened, whatever its last attempt says."""
+    return Indeterminate(f"{what}. The last error: {reason_of(last)}")

@@ -1,0 +1,361 @@
+"""The client's side of a session: each command is repeated until it has a result, and applied once.
+
+async with open_session(propose) as session:
+    await session.propose(b"...")
+
+A command gets a sequence number for its first attempt and keeps it for all further ones; the state
+machine (`quorum._machine.sessions`) applies each number once. So a retry is safe after any error.
+
+Keepalives keep an idle session open. One is due when a third of the time to live has passed since
+the last request that is known to have arrived, which leaves time for some failures.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from logging import DEBUG
+from math import inf
+from random import Random
+from typing import Any, Final, TypeAlias
+
+import trio
+
+from quorum._calls.retry import FinalError, pauses, retry, unavailable, within
+from quorum._log import log_event
+from quorum._machine.session_requests import (
+    UINT_MAX,
+    close_request,
+    command_request,
+    keep_alive_request,
+    new_session_id,
+    open_request,
+)
+from quorum.errors import (
+    AppliedWithoutResult,
+    CommandFailed,
+    ConfigError,
+    Indeterminate,
+    ProposalError,
+    SessionExpired,
+    StateDiffers,
+    Stopped,
+    Unavailable,
+)
+
+Propose: TypeAlias = Callable[[bytes], Awaitable[Any]]
+"""Makes one attempt to have a command applied, at the server that is believed to lead."""
+
+OPEN_SECONDS: Final = 1.0
+"""The timeout of the one attempt to register a session before the `async with` block begins."""
+
+CLOSE_SECONDS: Final = 1.0
+"""The timeout for closing the session on the servers when the `async with` block ends."""
+
+
+class Session:
+    """An open session. Made by `open_session`; may be used from any task of the block.
+
+    Commands of different tasks are in flight together, and are applied in any order. A task that
+    awaits each of its commands has them applied in its order.
+    """
+
+    def __init__(self, propose: Propose, ttl_ms: int, random: Random, timeout: float) -> None:
+        self.id = 0
+        """The session's random number; 0 until the servers have answered."""
+        self.ttl = ttl_ms / 1000
+        """Seconds without a request after which the session ends."""
+        self.expired = False
+        """True once the servers have ended the session, or it was closed."""
+        self._propose = propose
+        self._ttl_ms = ttl_ms
+        self._window = 0
+        self._last_contact = 0.0
+        self._is_registering = False
+        self._registered = trio.lowlevel.ParkingLot()
+        """Callers that wait while another one registers the session."""
+        self._refusal: Exception = Unavailable("no server has answered")
+        """The error of the last attempt to register."""
+        self._random = random
+        self._timeout = timeout
+        self._next = 1
+        self._in_flight: dict[int, None] = {}
+        """Sequence numbers of commands without a result, lowest first."""
+        self._room = trio.lowlevel.ParkingLot()
+        self._admitted = 0
+        """The number of callers that were woken but have not run yet. Their places are reserved."""
+
+    async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
+        """Have a command applied once; return its result. If `patient`, there is no timeout.
+
+        If the caller is cancelled, the command is not sent again. It is applied at most once,
+        possibly after the cancellation. `waited` is the part of the timeout that it has already
+        spent, in seconds.
+
+        Raises:
+            CommandFailed: it was applied, and the state machine answered with an error.
+            AppliedWithoutResult: it was applied, and its result cannot be kept.
+            SessionExpired: the session has ended; `never_happened` says what became of the command.
+            Unavailable: the session's timeout has passed, and it was not applied.
+            Indeterminate: the timeout has passed, and it may have been applied, or may yet be.
+
+        """
+        return await self._propose_via(self._propose, command, patient=patient, waited=waited)
+
+    async def _propose_via(
+        self, propose: Propose, command: bytes, *, patient: bool, waited: float
+    ) -> Any:
+        while not self.id:
+            try:
+                waited = await self._begin(waited)
+            except Unavailable as error:
+                # Waiting does not help a server whose state differs.
+                if not patient or isinstance(error, StateDiffers):
+                    raise
+                waited = 0.0
+        timeout = inf if patient else self._timeout
+        if self._free <= 0:
+            began = trio.current_time()
+            with trio.move_on_at(began + timeout - waited) as wait:
+                await self._room.park()
+            if wait.cancelled_caught:
+                raise Unavailable(
+                    f"no success within {timeout:.0f} s: an earlier command of this session still "
+                    f"waits for its result"
+                )
+            self._admitted -= 1
+            waited += trio.current_time() - began
+        sequence = self._next
+        self._next += 1
+        self._in_flight[sequence] = None
+
+        async def attempt() -> Any:
+            request = command_request(self.id, sequence, self._lowest_in_flight, command)
+            return await self._send(propose, request)
+
+        try:
+            return await retry(attempt, random=self._random, timeout=timeout, waited=waited)
+        finally:
+            del self._in_flight[sequence]
+            if self._room:
+                self._admitted += len(self._room.unpark(count=max(0, self._free)))
+
+    @property
+    def is_stale(self) -> bool:
+        """True if the session has ended, or half its time to live has passed without contact."""
+        is_silent = self.id != 0 and trio.current_time() > self._last_contact + self.ttl / 2
+        return self.expired or is_silent
+
+    @property
+    def _free(self) -> int:
+        """How many more commands may begin.
+
+        The servers keep the results of only `_window` sequence numbers, counted from the lowest one
+        in flight.
+        """
+        return self._window - (self._next + self._admitted - self._lowest_in_flight)
+
+    @property
+    def _lowest_in_flight(self) -> int:
+        """The lowest sequence number in flight: no caller needs the results before it."""
+        return next(iter(self._in_flight), self._next)
+
+    async def _begin(self, waited: float) -> float:
+        """Register the session, or wait for the task that does. Return the total time waited."""
+        began = trio.current_time() - waited
+        while self._is_registering:
+            with trio.move_on_at(began + self._timeout) as wait:
+                await self._registered.park()
+            if wait.cancelled_caught:
+                raise unavailable(self._timeout, self._refusal, in_doubt=False)
+        if not self.id:
+            self._is_registering = True
+            try:
+                await retry(
+                    self._register,
+                    random=self._random,
+                    timeout=self._timeout,
+                    waited=trio.current_time() - began,
+                    writes=False,
+                )
+            finally:
+                self._is_registering = False
+                # After a success, wake all waiting callers. After a failure, wake one to try again.
+                self._registered.unpark(count=inf if self.id else 1)
+        return trio.current_time() - began
+
+    async def _register(self) -> None:
+        """Make one attempt to register. If its reply is lost, the unused session will expire."""
+        if self.expired:
+            raise FinalError(self._make_expired)
+        sent = trio.current_time()
+        try:
+            opened = await self._propose(open_request(new_session_id(), self._ttl_ms))
+        except ProposalError as error:
+            self._refusal = error
+            raise
+        match opened:
+            case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
+                self.id, self.ttl, self._window = id, ttl_ms / 1000, window
+                self._last_contact = sent
+            case answer:
+                raise ConfigError(
+                    f"the servers answered {answer!r:.100}, which is not a session: their state "
+                    f"machine must be wrapped in quorum.lowlevel.Sessions"
+                )
+
+    async def _send(self, propose: Propose, request: bytes) -> Any:
+        """Send a request once. An answer proves that the session was open when it was sent."""
+        if self.expired:
+            raise FinalError(self._make_expired)
+        sent = trio.current_time()
+        try:
+            result = await propose(request)
+        except SessionExpired:
+            self.expired = True
+            raise FinalError(self._make_expired) from None
+        except (CommandFailed, AppliedWithoutResult):
+            self._last_contact = max(self._last_contact, sent)
+            raise
+        self._last_contact = max(self._last_contact, sent)
+        return result
+
+    def _make_expired(self, in_doubt: bool) -> SessionExpired:  # noqa: FBT001 - see FinalError
+        return SessionExpired(
+            f"session {self.id} has ended before the command had a result",
+            never_happened=not in_doubt,
+        )
+
+    async def keep_alive(self) -> None:
+        """Register if necessary, and send keepalives until the session has ended; never raise."""
+        attempts = pauses(self._random)
+        while not self.id and not self.expired:
+            try:
+                await self._begin(0.0)
+            except Exception:  # noqa: BLE001 - a command would report the same error
+                await trio.sleep(next(attempts))
+        while not self.expired:
+            due = self._last_contact + self.ttl / 3
+            if trio.current_time() < due:
+                await trio.sleep_until(due)
+                continue
+            try:
+                with trio.move_on_after(self.ttl / 3):  # a server that is cut off may not answer
+                    request = keep_alive_request(self.id, self._lowest_in_flight)
+                    await self._send(self._propose, request)
+                    attempts = pauses(self._random)
+            except FinalError:
+                return
+            except Exception as error:  # noqa: BLE001 - `propose` is the caller's own function
+                text = "the keepalive of session %(session)d failed: %(error)s"
+                log_event(DEBUG, "session_not_kept", text, session=self.id, error=str(error))
+            await trio.sleep(min(next(attempts), self.ttl / 3))
+
+    async def close(self) -> None:
+        """End the session on the servers if they answer soon; otherwise it will expire there."""
+        was_open = self.id != 0 and not self.expired
+        self.expired = True
+        if not was_open:
+            return
+        with trio.move_on_after(CLOSE_SECONDS, shield=True):
+            try:
+                await self._propose(close_request(self.id))
+            except Exception as error:  # noqa: BLE001 - the session will expire
+                text = "session %(session)d could not be closed, it will expire: %(error)s"
+                log_event(DEBUG, "session_not_closed", text, session=self.id, error=str(error))
+
+
+@asynccontextmanager
+async def open_session(
+    propose: Propose,
+    *,
+    ttl: float | None = None,
+    timeout: float = inf,  # noqa: ASYNC109 - it limits each command, not this function
+    random: Random | None = None,
+) -> AsyncIterator[Session]:
+    """Open a session for as long as the `async with` block.
+
+    It does not wait for a leader. If one attempt to register the session fails, the block begins,
+    and the attempts go on in the background. Commands wait for them.
+
+    Args:
+        propose: makes one attempt at a server that runs `Sessions`, and returns the result
+            or raises this library's errors, as `Server.propose` does. It may go on to another
+            server only after an error that says that nothing was written. Several tasks call it.
+        ttl: seconds of cluster time without a request after which the session ends; None: as long
+            as the servers allow. It should exceed any time for which the cluster may be
+            unreachable.
+        timeout: seconds after which a command without a result fails.
+        random: varies the pauses between attempts.
+
+    Raises:
+        ConfigError: the time to live is invalid, or the state machine has no sessions.
+        CommandFailed: the state machine, not one with sessions, refused.
+
+    """
+    if ttl is not None and not 0.001 <= ttl < inf:
+        raise ConfigError(f"ttl is {ttl} s, must be at least 0.001")
+    random = random or Random()
+    ttl_ms = 0 if ttl is None else min(round(ttl * 1000), UINT_MAX)
+
+    async def propose_in_time(request: bytes) -> Any:
+        return await within(timeout, partial(propose, request))
+
+    attempt = propose if timeout == inf else propose_in_time
+    session = Session(attempt, ttl_ms, random, timeout)
+    with trio.move_on_after(OPEN_SECONDS), suppress(ProposalError, Stopped):
+        await session._register()  # noqa: SLF001 - it makes the session
+    problem: Exception | None = None
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(session.keep_alive)
+            try:
+                yield session
+            except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
+                problem = error
+            finally:
+                nursery.cancel_scope.cancel()
+    finally:
+        await session.close()
+    if problem is not None:
+        raise problem
+
+
+class LazySession:
+    """A session that is opened for the first command, and again after it has ended."""
+
+    def __init__(self, propose: Propose, random: Random, timeout: float) -> None:
+        self._propose = propose
+        self._make = partial(Session, propose, 0, random, timeout)
+        self._session = self._make()
+
+    async def propose(
+        self,
+        command: bytes,
+        *,
+        patient: bool = False,
+        waited: float = 0.0,
+        via: Propose | None = None,
+    ) -> Any:
+        """See `Session.propose`. If a session ends with the command in doubt: `Indeterminate`.
+
+        If `via` is given, it replaces `propose` for the attempts of this command. A batch passes an
+        empty command, and appends its calls in `via`, so each attempt omits cancelled calls.
+        """
+        began = trio.current_time() - waited
+        while True:
+            if self._session.is_stale:
+                self._session = self._make()
+            try:
+                return await self._session._propose_via(  # noqa: SLF001 - of the same module
+                    via or self._propose, command, patient=patient, waited=waited
+                )
+            except SessionExpired as expired:
+                if not expired.never_happened:
+                    raise Indeterminate(expired.reason) from expired
+                waited = trio.current_time() - began
+
+    async def close(self) -> None:
+        """See `Session.close`."""
+        await self._session.close()

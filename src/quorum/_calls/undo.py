@@ -1,0 +1,149 @@
+"""Commands that take something, and give it back if their caller has stopped waiting.
+
+A command that was sent cannot be recalled. So a background task waits for its result without a
+timeout, and undoes it if the caller has been cancelled. See `Replica.do_or_undo`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from logging import WARNING
+from typing import Final, Generic, TypeVar
+
+import trio
+from outcome import Error, Maybe, Value
+
+from quorum._log import log_event
+from quorum.errors import ClusterRecovered, Indeterminate, Stopped, Unavailable
+from quorumkit._nursery import shielded_tasks
+
+T = TypeVar("T")
+
+CLAIMS_MAX: Final = 256
+"""Commands and undos in flight, including those of cancelled callers. Further callers wait."""
+
+CANCEL_SECONDS: Final = 0.25
+"""The time for which a cancelled caller waits for the undo, which then continues without it."""
+
+CLOSE_SECONDS: Final = 1.0
+"""The time for which a replica or a client waits for unfinished undos when it closes."""
+
+
+class Claims:
+    """Runs the background tasks of `do_or_undo` (each a `Claim`) for one replica or client."""
+
+    def __init__(self, nursery: trio.Nursery, timeout: float) -> None:
+        self.timeout = timeout
+        """Seconds after which a caller without a result gets `Indeterminate`."""
+        self.room = trio.Semaphore(CLAIMS_MAX)
+        self.on_unseen_recovery: Callable[[], None] = lambda: None
+        """Called if a task gets `ClusterRecovered` after its caller has stopped waiting."""
+        self.nursery = nursery
+        """The batches of calls run here too, so that an undo can still be sent while closing."""
+        self._running = 0
+        self._idle = trio.lowlevel.ParkingLot()
+
+    def start(self, work: Callable[[], Awaitable[None]]) -> bool:
+        """Start a task. Return False if the replica or the client is closed."""
+        is_open = not self.nursery.cancel_scope.cancel_called
+        if is_open:
+            self._running += 1
+            self.nursery.start_soon(self._run, work)
+        return is_open
+
+    async def finish(self) -> None:
+        """Give the tasks some time to end."""
+        if self._running:
+            with trio.move_on_after(CLOSE_SECONDS, shield=True):
+                await self._idle.park()
+
+    async def _run(self, work: Callable[[], Awaitable[None]]) -> None:
+        await work()
+        self._running -= 1
+        if not self._running:
+            self._idle.unpark_all()
+
+
+@asynccontextmanager
+async def open_claims(timeout: float) -> AsyncIterator[Claims]:  # noqa: ASYNC109 - for each claim
+    """Run the tasks of claims for as long as the block, and at most `CLOSE_SECONDS` longer."""
+    async with shielded_tasks() as nursery:
+        claims = Claims(nursery, timeout)
+        try:
+            yield claims
+        finally:
+            await claims.finish()
+
+
+class Claim(Generic[T]):
+    """One action, and its undo. It may be created in any thread, and is used in trio's."""
+
+    def __init__(
+        self,
+        claims: Claims,
+        act: Callable[[], Awaitable[T]],
+        undo: Callable[[T], Awaitable[object]],
+    ) -> None:
+        self._claims, self._act, self._undo = claims, act, undo
+        self._result: Maybe[T] | None = None
+        self._is_abandoned = False
+        self._answered, self._undone = trio.Event(), trio.Event()
+
+    async def wait(self) -> T:
+        """Start the action and return its result. If this is cancelled or times out, undo it."""
+        timeout = self._claims.timeout
+        with trio.move_on_after(timeout):
+            await self._claims.room.acquire()
+            if not self._claims.start(self._run):
+                self._claims.room.release()
+                raise Stopped("this replica or client is closed", in_doubt=False)
+            try:
+                await self._answered.wait()
+            except BaseException:
+                self.abandon()
+                with trio.move_on_after(CANCEL_SECONDS, shield=True):
+                    await self._undone.wait()
+                raise
+            if isinstance(self._result, Value):
+                return self._result.value
+            if self._result is not None:
+                self._is_abandoned = True  # there is nothing to undo
+                raise self._result.error
+            raise Stopped("this replica or client was closed during the request")
+        raise Indeterminate(
+            f"no success within {timeout:g} s; any effect of the request is undone when a majority "
+            f"answers again"
+        )
+
+    def abandon(self) -> None:
+        """Undo the action, now or once it has a result, because no caller will get that result."""
+        if not self._is_abandoned:
+            self._is_abandoned = True
+            if self._answered.is_set():
+                self._claims.start(self._undo_result)
+
+    async def _run(self) -> None:
+        try:
+            try:
+                self._result = Value(await self._act())
+            except Exception as error:  # noqa: BLE001 - raised where the caller waits
+                self._result = Error(error)
+            finally:
+                self._answered.set()
+            if self._is_abandoned:
+                await self._undo_result()
+        finally:
+            self._claims.room.release()
+
+    async def _undo_result(self) -> None:
+        try:
+            if self._result is not None:
+                await self._undo(self._result.unwrap())
+        except Exception as error:  # noqa: BLE001 - there is no caller any more
+            if isinstance(error, ClusterRecovered):
+                self._claims.on_unseen_recovery()
+            if isinstance(self._result, Value) or not isinstance(error, Unavailable):
+                text = "the request of a cancelled caller may not have been undone: %(error)s"
+                log_event(WARNING, "not_undone", text, error=str(error))
+        self._undone.set()

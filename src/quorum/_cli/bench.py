@@ -1,0 +1,199 @@
+"""Measure the commands and queries of a replicated class, on three durable servers on this machine.
+
+    quorum bench shop:Shop
+    quorum bench shop:Shop "restock(f'item-{n % 1000}', 5)" "count('item-1')" --plot shop.svg
+
+Write each call as in Python. Its arguments may use the names in the module of the class, and `n`,
+which counts the calls from 0. "stock.count()" calls a part of the object. Without calls, all
+commands and public methods are measured that need only texts, numbers, booleans or bytes.
+
+Each caller is an asyncio task that awaits `do` or `read` in a loop. The calls are measured in their
+order on one cluster, so a query finds what the commands before it have written. The servers are
+processes with the default settings. They and their data are removed at the end.
+
+The exit status is 1 if a call that you have named raises an error, or nothing could be measured.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+import tempfile
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
+from math import inf
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from quorum._bench.calls import EXAMPLE, CallTemplate, made_up_calls
+from quorum._bench.cluster import START_SECONDS, Cluster, Failed, OrderFailed, Program, open_cluster
+from quorum._bench.show import (
+    Bars,
+    Columns,
+    Progress,
+    callers_text,
+    draw_charts,
+    duration_text,
+    numbers,
+    plot_file,
+)
+from quorum._loading import load_object
+from quorum._objects.replicated_object import with_sessions
+from quorum.errors import QuorumError
+from quorumkit._nursery import background_tasks
+from quorumkit._system import RELOAD_SIGNALS, STOP_SIGNALS
+
+WARM_UP: Final = 0.25
+"""The time before each measurement, as a part of it."""
+PLACES: Final = {
+    "leader": "in the leader's process",
+    "follower": "in a follower's process",
+    "client": "in another process, which connects to the leader",
+}
+HEADINGS: Final = {
+    "call": "call",
+    "kind": "with",
+    "callers": "callers",
+    "ops_s": "per second",
+    "p50_ms": "median ms",
+    "p99_ms": "p99 ms",
+}
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    try:
+        state = load_object(options.state)
+        with_sessions(state)  # it refuses a class that no server would run
+        calls = [CallTemplate(text, state) for text in options.calls or _made_up(state)]
+        rows = trio.run(_measure_until_signal, calls, options)
+    except (Failed, QuorumError, OSError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+    if rows is None:
+        sys.stderr.write("Interrupted. The servers and their data were removed.\n")
+        return 128 + signal.SIGINT
+    if options.plot:
+        _draw(options.plot, rows)
+        sys.stderr.write(f"The plot is in {options.plot}.\n")
+    return 0
+
+
+def _made_up(state: object) -> list[str]:
+    """Return the calls for a user who has named none, and say which methods are left out."""
+    found = dict(made_up_calls(state))
+    if not any(found.values()):
+        raise Failed(
+            f"no method of {type(state).__name__} has arguments that can be made up: name the "
+            f"calls, such as {EXAMPLE}"
+        )
+    if left_out := [name for name, text in found.items() if text is None]:
+        sys.stderr.write(
+            f"No arguments can be made up for {', '.join(left_out)}. Name such calls as in "
+            f"{EXAMPLE}.\n"
+        )
+    return [text for text in found.values() if text]
+
+
+async def _measure_until_signal(
+    calls: list[CallTemplate], options: Namespace
+) -> list[dict[str, Any]] | None:
+    """Return the rows of the table, or None after a signal."""
+    steps = len(calls) * len(options.callers)
+    seconds = START_SECONDS + steps * options.seconds * (1 + WARM_UP)
+    sys.stderr.write(
+        f"This takes about {duration_text(seconds)}. Three servers sync to {options.data_dir}, "
+        f"and the callers are {PLACES[options.at]}.\n"
+    )
+    program = Program(options.state, (sys.executable, "-m", "quorum._bench.node", options.state))
+    progress = Progress(steps, quiet=True)
+    with (
+        trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals,
+        trio.CancelScope() as scope,
+    ):
+
+        async def stop_at_signal() -> None:
+            await anext(signals)
+            scope.cancel()
+
+        async with background_tasks() as nursery:
+            nursery.start_soon(stop_at_signal)
+            try:
+                async with open_cluster(program, parent=options.data_dir) as cluster:
+                    return await _measure(cluster, calls, options, progress)
+            finally:
+                progress.close()
+    return None
+
+
+async def _measure(
+    cluster: Cluster, calls: list[CallTemplate], options: Namespace, progress: Progress
+) -> list[dict[str, Any]]:
+    """Print and return a row for each call and number of callers."""
+    node = await cluster.node_at(options.at)
+    for text in options.calls:  # a mistake in the last call must not show only at the end
+        try:
+            await node.ask("call", call=text)
+        except OrderFailed as error:
+            raise Failed(f"{text} raised {error}") from None
+    columns = Columns(HEADINGS, {"call": max(len(call.text) for call in calls)})
+    progress.print(columns.head())
+    rows, times = [], {"warm": options.seconds * WARM_UP, "secs": options.seconds}
+    for call in calls:
+        try:
+            for count in options.callers:
+                progress.step(f"{callers_text(count)}: {call.text}")
+                result = await cluster.measure("load", options.at, call=call.text, c=count, **times)
+                rows.append({"call": call.text, "kind": call.kind, "callers": count, **result})
+                progress.print(columns.line(rows[-1]))
+        except OrderFailed as error:
+            if options.calls:
+                raise Failed(f"{call.text} raised {error}") from None
+            progress.close()
+            sys.stderr.write(f"{call.text} is left out, because it raised {error}\n")
+    if not rows:
+        raise Failed(f"each call that was made up has raised an error: name one, such as {EXAMPLE}")
+    return rows
+
+
+def _draw(path: Path, rows: list[dict[str, Any]]) -> None:
+    """Draw the rate and the latency of each call side by side."""
+    charts = []
+    for text in dict.fromkeys(row["call"] for row in rows):
+        own = {callers_text(row["callers"]): row for row in rows if row["call"] == text}
+        rates = {group: {"rate": row["ops_s"]} for group, row in own.items()}
+        latencies = {
+            group: {"median": row["p50_ms"], "p99": row["p99_ms"]} for group, row in own.items()
+        }
+        charts += [Bars(rates, text, "calls per second"), Bars(latencies, "", "latency in ms")]
+    draw_charts(path, *charts, columns=2)
+
+
+def _seconds(text: str) -> float:
+    if not 0 < float(text) < inf:
+        raise ArgumentTypeError(f"{text} must be above 0")
+    return float(text)
+
+
+def _directory(text: str) -> Path:
+    if not Path(text).is_dir():
+        raise ArgumentTypeError(f"{text} is not a directory")
+    return Path(text)
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    add = parser.add_argument
+    add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
+    add("calls", nargs="*", metavar="CALL", help="a command or a query with its arguments")
+    add("--callers", type=numbers, default="1,16,256", metavar="N,...", help="default: 1,16,256")
+    add("--seconds", type=_seconds, default=2.0, help="for each row; default: 2")
+    add("--at", choices=PLACES, default="leader", help="where the callers are; default: leader")
+    add(
+        "--data-dir",
+        type=_directory,
+        default=tempfile.gettempdir(),
+        help="a directory on the disk to measure; the default, %(default)s, may be in memory",
+    )
+    add("--plot", type=plot_file, metavar="FILE", help=".svg, .png or .pdf; needs the extra `plot`")

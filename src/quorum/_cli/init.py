@@ -1,0 +1,34 @@
+"""Let the next server that starts in this directory found a new cluster, of a class or of SQLite.
+
+    quorum init /var/lib/shop
+
+Run this once in a cluster's life, on one machine, as the server's user. Then start all servers
+with the same --join. Never put it into a start script, because a lost disk would then lead to a
+second cluster.
+
+The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
+"""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser, Namespace
+
+from quorum.errors import QuorumError
+from quorum.storage._founding import init
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    parser.add_argument("directory", help="the --data-dir of the first server")
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    try:
+        init(options.directory)
+    except (QuorumError, OSError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+    sys.stdout.write(f"Done. Start the server of {options.directory}, and let the others join.\n")
+    return 0

@@ -1,0 +1,177 @@
+"""Describe a server's data directory: `quorum inspect DIRECTORY`. Changes nothing.
+
+Prints the segments of the journal, the snapshots, the state that a restart would find, and all
+damage; with `--records` also each record. The exit status is 0 if these files are intact, 1 if they
+are not, and 2 if the directory cannot be read. If the server is running, its last record may look
+torn, because it is being written. Only a server can check the files of SQLite, in `state/`.
+"""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser, Namespace
+from collections.abc import Generator, Iterator
+from pathlib import Path
+
+from quorum._cli.options import journal_directory
+from quorum._core.effects import Persist, Trim
+from quorum.errors import CorruptJournal, UnsupportedFormat
+from quorum.storage._disk import Disk, RealDisk, Source
+from quorum.storage._journal_files import STATE_FOLDER, read_segments
+from quorum.storage._record_bodies import Opening, unpack_body
+from quorum.storage._record_format import ChainEnd, Record, judge_tail, read_record
+from quorum.storage._recovery import Segment, chained_records, check_journal_format, recover
+from quorum.storage._replay import Outline
+from quorum.storage._snapshot_file import (
+    check_snapshot,
+    check_snapshot_format,
+    parse_snapshot_name,
+    snapshot_name,
+)
+
+
+def describe(directory: Path, *, disk: Disk, each_record: bool = False) -> Iterator[str]:
+    """Yield lines about a data directory; the last begins with "ok", "damaged" or "refused"."""
+    try:
+        yield from _describe_files(directory, disk=disk, each_record=each_record)
+    except UnsupportedFormat as error:
+        yield f"refused: {error}"
+
+
+def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterator[str]:
+    names = disk.names(directory)
+    owner: Opening | None = None
+    for segment in read_segments(disk, directory):
+        opening = yield from _describe_segment(segment, each_record=each_record)
+        owner = owner or opening
+    is_intact: dict[str, bool] = {}
+    for name in names:
+        if parse_snapshot_name(name) is not None:
+            is_intact[name] = yield from _describe_snapshot(name, disk.open(directory / name))
+    if owner is None and not is_intact and not any(read_segments(disk, directory)):
+        yield f"refused: {directory} has no journal, so it is not the directory of a server yet"
+        return
+    if owner is None:
+        yield "damaged: no segment opens the journal"
+        return
+    try:
+        recovery = recover(read_segments(disk, directory), node=owner.node, cluster=owner.cluster)
+        recovered = recovery.replay.recovered()
+    except (CorruptJournal, ValueError) as error:
+        yield f"damaged: {error}"
+        return
+    outline = recovery.replay.outline
+    if outline.mark.index > 0 and not is_intact.get(name := snapshot_name(outline.mark)):
+        problem = "not intact" if name in names else "missing"
+        yield f"damaged: {name}, which is active, is {problem}"
+        return
+    yield f"server {owner.node!r} of cluster {owner.cluster!r}: {_outline(outline)}"
+    if recovery.dropped:
+        yield f"a torn write of {recovery.dropped} bytes at the end is ignored"
+    verdict = f"ok: {recovery.records} records, {len(recovered.entries)} entries"
+    if STATE_FOLDER in disk.names(directory):
+        verdict += f" in the journal; {STATE_FOLDER}/ is not checked, which only its server can do"
+    yield verdict
+
+
+def _describe_segment(
+    segment: Segment, *, each_record: bool
+) -> Generator[str, None, Opening | None]:
+    """Yield lines about a segment, and return its opening, if it has one."""
+    data = segment.data
+    first = read_record(data, 0)
+    if first is None:
+        yield f"{segment.name}: {len(data)} bytes, does not begin with a whole record"
+        return None
+    check_journal_format(segment.name, first)
+    start = ChainEnd(first.chain_end.sequence - 1, first.previous)
+    found = list(chained_records(data, 0, start))
+    last = found[-1]
+    tail = judge_tail(data, last.stop, last.chain_end)
+    yield (
+        f"{segment.name}: {len(data)} bytes, records {first.chain_end.sequence} to "
+        f"{last.chain_end.sequence} in {last.stop} bytes, then {tail.value}"
+    )
+    opening = None
+    for record in found:
+        what, opening = _describe_record(record, opening)
+        if each_record:
+            yield f"  at {record.start}, {len(record.body)} bytes: {what}"
+    return opening
+
+
+def _describe_record(record: Record, opening: Opening | None) -> tuple[str, Opening | None]:
+    try:
+        body = unpack_body(record.body)
+    except ValueError as error:
+        return f"invalid: {error}", opening
+    if isinstance(body, Opening):
+        return f"opening of {body.node!r}, {_outline(body.outline)}", opening or body
+    return "; ".join(map(_order, body.orders)), opening
+
+
+def _order(order: Persist | Trim) -> str:
+    if isinstance(order, Trim):
+        return f"trim to {order.first}, active snapshot {order.mark.index}"
+    if order.reset is not None:
+        return f"reset to snapshot {order.reset.index} of term {order.reset.term}"
+    if order.entries:
+        run = order.entries
+        size = sum(map(len, run.payloads))
+        return f"entries {run.first} to {run.last}, terms up to {run.terms[-1]}, {size} bytes"
+    return f"term {order.term}, vote {order.vote or 'none'}"
+
+
+def _outline(outline: Outline) -> str:
+    log = f"log {outline.first} to {outline.last}" if outline.last >= outline.first else "empty log"
+    voters = ", ".join(outline.mark.members.voters)
+    return (
+        f"term {outline.term}, vote {outline.vote or 'none'}, {log}, "
+        f"active snapshot {outline.mark.index}, whose voters were {voters}"
+    )
+
+
+def _describe_snapshot(name: str, source: Source) -> Generator[str, None, bool]:
+    """Yield a line about a snapshot, and return whether it is intact."""
+    try:
+        check_snapshot_format(name, source)
+        found = check_snapshot(source)
+    except ValueError as error:
+        yield f"{name}: damaged: {error}"
+        return False
+    finally:
+        source.close()
+    yield f"{name}: {found.size} bytes, voters {', '.join(found.mark.members.voters)}"
+    return True
+
+
+def look(directory: Path, *, each_record: bool = False) -> list[str]:
+    """Return the lines about a directory. Start again if a running server has deleted files."""
+    disk = RealDisk()
+    while True:
+        names = disk.names(directory)
+        try:
+            lines = list(describe(directory, disk=disk, each_record=each_record))
+        except FileNotFoundError as error:
+            lines = [f"damaged: {error}"]
+        if lines[-1].startswith("ok") or names == disk.names(directory):
+            return lines
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    parser.add_argument("directory", type=journal_directory, help="a server's data directory")
+    parser.add_argument("--records", action="store_true", help="print every record")
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    write = sys.stdout.write
+    try:
+        lines = look(options.directory, each_record=options.records)
+    except OSError as error:
+        write(f"{options.directory} cannot be read: {error.strerror}\n")
+        return 2
+    for line in lines:
+        write(f"{line}\n")
+    return 0 if lines[-1].startswith("ok") else 1

@@ -1,0 +1,74 @@
+"""Arguments that several commands have: the servers, their secret, and a data directory."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from os.path import isdir
+from pathlib import Path
+
+from quorum._remote.client import TIMEOUT, Client, connect
+from quorum.errors import ConfigError
+from quorum.net._tls import BaseTls, Tls, choose_tls
+from quorum.settings import PREFIX, TABLES
+from quorumkit._settings import from_table, read
+
+
+def add_servers(parser: ArgumentParser) -> None:
+    """Declare the arguments that say how to reach a running cluster."""
+    parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
+    add_secret_file(parser)
+    parser.add_argument(
+        "--tls",
+        nargs=3,
+        metavar=("CERT", "KEY", "CA"),
+        help="PEM files; by default QUORUM_TLS_CERTIFICATE, QUORUM_TLS_KEY, QUORUM_TLS_AUTHORITY",
+    )
+
+
+def add_client(parser: ArgumentParser) -> None:
+    """Declare the arguments of `open_client`."""
+    add_servers(parser)
+    text = "a file with your token, if the class or the registry checks its callers"
+    parser.add_argument("--token-file", metavar="FILE", help=text)
+    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
+
+
+@asynccontextmanager
+async def open_client(options: Namespace) -> AsyncIterator[Client]:
+    """Connect to the servers as the options say."""
+    token = _read_token(options.token_file) if options.token_file else ""
+    async with connect(options.servers, tls=tls_of(options), timeout=options.timeout) as client:
+        yield client.with_token(token)
+
+
+def _read_token(file: str) -> str:
+    try:
+        return Path(file).read_text(encoding="utf-8").strip()
+    except OSError as error:
+        raise ConfigError(f"the token cannot be read, {error}: correct --token-file") from None
+
+
+def add_secret_file(parser: ArgumentParser, default: str | None = None) -> None:
+    """Declare `--secret-file`. The secret itself is no argument, which other users could see."""
+    text = "the file from `quorum secret`; by default QUORUM_SECRET_FILE, or QUORUM_SECRET"
+    parser.add_argument("--secret-file", metavar="FILE", default=default, help=text)
+
+
+def tls_of(options: Namespace) -> BaseTls | None:
+    """Return TLS as the options say, or else the variables that a server reads too."""
+    if options.tls or options.secret_file is not None:
+        return choose_tls(Tls(*options.tls) if options.tls else None, None, options.secret_file)
+    found, _ = read(None, PREFIX, tables=TABLES, error=ConfigError)
+    if "tls" not in found:
+        return choose_tls(None, None, None)
+    tls: Tls = from_table(Tls, found["tls"], f"{PREFIX}TLS_...", error=ConfigError)
+    return tls
+
+
+def journal_directory(data_directory: str) -> Path:
+    """Return where a server has its journal. Those of `catalog` use the folder `raft` for it."""
+    folder = Path(data_directory, "raft")
+    # Unlike `Path.is_dir`, this leaves it to the command to report a lack of permissions.
+    return folder if isdir(folder) else folder.parent  # noqa: PTH112

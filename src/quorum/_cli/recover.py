@@ -1,0 +1,222 @@
+"""Recover from the permanent loss of a majority: `quorum recover DIRECTORY ...`.
+
+Raft cannot do this, by design: without a majority of the old configuration it is impossible to know
+what was committed. So this is an unsafe operation, for the case that the disks of a majority will
+never come back. It takes the directory of ONE surviving server, which must not run, and makes it a
+new cluster with a new ID. All that is in its log counts as committed. Sessions end, clients notice
+the change, and no index is used twice.
+
+    1. Stop all servers that are left. Run this on each of them, with --members and its own name,
+       without --yes: it changes nothing, and tells where the log ends. Choose the one whose last
+       entry has the highest term; among equals, the highest index.
+    2. Run it on that one again, with --yes.
+    3. Start it, and add the other servers with empty directories, as usual.
+    4. Never start the other servers on their old disks again. The new cluster refuses them, but a
+       majority of them would go on as the old one.
+
+Without --yes nothing is changed. With it the files are copied first, by default into the folder
+DIRECTORY/before-recovery-1, so the directory may be a mount point.
+
+The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid
+arguments.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
+from collections.abc import Iterator
+from pathlib import Path
+
+from attrs import frozen
+
+from quorum._cli.options import journal_directory
+from quorum._core.effects import Persist
+from quorum._core.events import Recovered
+from quorum._core.log import Log
+from quorum._core.messages import Index, Members
+from quorum._trio.recovery import begin_recovery
+from quorum.errors import QuorumError, StorageError
+from quorum.storage._disk import Disk, RealDisk
+from quorum.storage._journal_files import (
+    JournalFiles,
+    Layout,
+    data_files,
+    read_segments,
+    unused_folder,
+)
+from quorum.storage._record_bodies import Opening
+from quorum.storage._record_format import read_record
+from quorum.storage._recovery import corrupt, parse
+from quorum.storage._replay import Outline
+from quorumkit._addresses import parse_address
+
+
+@frozen
+class Plan:
+    """The state of a surviving server's directory, and the write that begins its recovery."""
+
+    layout: Layout
+    found: Recovered
+    order: Persist
+
+
+def examine(
+    directory: Path, members: Members, *, disk: Disk, first_index: Index | None = None
+) -> Plan:
+    """Read the directory and plan the recovery, without changing anything."""
+    if not any(name.startswith("journal-") for name in disk.names(directory)):
+        raise StorageError(f"{directory} has no journal: it is not a server's data directory")
+    try:
+        lock = disk.lock(directory / "lock")
+    except BlockingIOError:
+        raise StorageError(f"a server runs on {directory}: stop it first") from None
+    try:
+        owner = _owner(directory, disk)
+        layout = Layout(directory, owner.node, owner.cluster)
+        found = JournalFiles(layout, Outline(), disk).check()
+    finally:
+        lock.close()
+    return Plan(layout, found, begin_recovery(found, owner.node, members, first_index))
+
+
+def describe(plan: Plan) -> Iterator[str]:
+    """Yield lines that describe the current state, the plan and the possible data loss."""
+    found, entry = plan.found, plan.order.entries
+    assert entry is not None, "a recovery appends a configuration"
+    log, after = Log(found.mark, found.entries, found.base_term), entry.payloads[0]
+    last, members = log.last_index, Members.from_bytes(after)
+    kept = f"everything up to entry {last}" if last else "nothing: its log is empty"
+    others = tuple(name for name in log.members.everyone if name != plan.layout.node)
+    yield (
+        f"server {plan.layout.node!r} of cluster {plan.layout.cluster!r}: term {found.term}, "
+        f"last entry {last} of term {log.last_term}, snapshot at {found.mark.index}"
+    )
+    yield f"active configuration, of entry {log.members_index}: {_names(log.members)}"
+    yield f"new configuration, at entry {last + 1} of term {plan.order.term}: {_names(members)}"
+    yield f"new cluster ID: {members.cluster_id}"
+    yield ""
+    yield f"Kept: {kept}, whether or not a majority had it. All of it will count as committed,"
+    yield "  so a proposal may happen whose caller was told that it never would, or might not."
+    yield f"Lost: whatever the others acknowledged without this server, after entry {last}, and"
+    yield "  whatever replaced entries of this log in a later term. That cannot be seen from here."
+    yield "  If another survivor's last entry has a higher term, or the same and a higher index,"
+    yield "  recover that one instead."
+    yield f"Never start again on their old disks: {', '.join(others) or 'nobody else'}."
+
+
+def copy_files(directory: Path, copy: Path) -> None:
+    """Copy the journal and the state into a new folder; after an error there is none."""
+    copy.mkdir(mode=0o700)
+    try:
+        for name in data_files(RealDisk(), directory):
+            source = directory / name
+            if source.is_dir():
+                shutil.copytree(source, copy / name, ignore=_special_files)
+            else:
+                shutil.copy(source, copy / name)
+    except BaseException:
+        shutil.rmtree(copy, ignore_errors=True)
+        raise
+
+
+def _special_files(folder: str, names: list[str]) -> list[str]:
+    """Return the sockets and pipes of a state machine, which have no data and cannot be copied."""
+    paths = (Path(folder, name) for name in names)
+    return [path.name for path in paths if path.is_socket() or path.is_fifo()]
+
+
+def perform(plan: Plan, *, disk: Disk) -> None:
+    """Append the new configuration to the journal, durably, unless the journal has changed."""
+    files = JournalFiles(plan.layout, Outline(), disk)
+    found, _ = files.load()
+    try:
+        if found != plan.found:
+            raise StorageError("the journal has changed meanwhile")
+        files.persist([plan.order])
+    finally:
+        files.close()
+
+
+def _owner(directory: Path, disk: Disk) -> Opening:
+    """Return the first segment's opening record, which names the journal's owner."""
+    segment = next(read_segments(disk, directory))
+    record = read_record(segment.data, 0)
+    opening = parse(segment.name, record) if record is not None else None
+    if not isinstance(opening, Opening):
+        raise corrupt(segment.name, 0, "it does not begin with an opening")
+    return opening
+
+
+def _names(members: Members) -> str:
+    addresses = dict(members.addresses)
+    voters = [
+        f"{name} at {addresses[name]}" if name in addresses else name for name in members.voters
+    ]
+    text = f"voters {', '.join(voters) or 'none'}"
+    if members.outgoing:
+        text += f"; a change under way from {', '.join(members.outgoing)}"
+    return text + (f"; learners {', '.join(members.learners)}" if members.learners else "")
+
+
+def _members(text: str) -> Members:
+    """Parse a member list such as `n1=host:port,n2`."""
+    addresses: dict[str, str] = {}
+    names = []
+    for part in text.split(","):
+        name, equals, address = part.strip().partition("=")
+        try:
+            if equals:
+                parse_address(address)
+        except ValueError as error:
+            raise ArgumentTypeError(f"{part!r} is not NAME=HOST:PORT: {error}") from error
+        if not name:
+            raise ArgumentTypeError(f"{part!r} is neither NAME nor NAME=HOST:PORT")
+        names.append(name)
+        if equals:
+            addresses[name] = address
+    if len(set(names)) < len(names):
+        raise ArgumentTypeError("a name is listed twice")
+    return Members(voters=names, addresses=addresses.items())
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    parser.add_argument(
+        "directory", type=journal_directory, help="the data directory of one survivor"
+    )
+    parser.add_argument(
+        "--members",
+        type=_members,
+        required=True,
+        metavar="NAME[=HOST:PORT],...",
+        help="the voters of the new configuration: best the survivor alone",
+    )
+    parser.add_argument(
+        "--yes",
+        action="store_true",
+        help="make the change; without this option it is only described",
+    )
+    parser.add_argument("--copy-to", type=Path, help="a new folder for the copy of the files")
+    parser.add_argument("--first-index", type=int, help="by default the time in microseconds")
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    directory, disk, write = options.directory, RealDisk(), sys.stdout.write
+    try:
+        plan = examine(directory, options.members, disk=disk, first_index=options.first_index)
+        for line in describe(plan):
+            write(f"{line}\n")
+        if not options.yes:
+            write("\nNothing was changed. To do it, run this again with --yes.\n")
+            return 0
+        copy = options.copy_to or unused_folder(disk, directory, "before-recovery")
+        copy_files(directory, copy)
+        perform(plan, disk=disk)
+    except (QuorumError, OSError) as error:
+        sys.stderr.write(f"refused: {error}\n")
+        return 1
+    write(f"\nDone. The files as they were are in {copy}. Start the server, then add others.\n")
+    return 0

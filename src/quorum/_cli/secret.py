@@ -1,0 +1,39 @@
+"""Print a new secret, which closes a cluster to strangers and encrypts its traffic.
+
+    quorum secret > site.key
+
+Only your account can read that file. Copy it to each machine, and give it to all servers, clients
+and commands, with --secret-file or in QUORUM_SECRET_FILE. Each holder can do everything: read,
+write, and change the members.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from argparse import ArgumentParser, Namespace
+from contextlib import suppress
+
+from quorumkit._secret import new_secret
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare nothing, because this command has no arguments."""
+
+
+def run(_options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    _make_output_private()
+    sys.stdout.write(f"{new_secret()}\n")
+    return 0
+
+
+def _make_output_private() -> None:
+    """The shell has made the file with its umask, which usually lets every account read it."""
+    with suppress(OSError):  # if the mode cannot be changed, the readers of the file warn of it
+        output = sys.stdout.fileno()
+        mode = os.fstat(output).st_mode
+        # A mode that already shuts the others out was chosen, perhaps for the service's group.
+        if os.name == "posix" and stat.S_ISREG(mode) and mode & stat.S_IRWXO:
+            os.fchmod(output, 0o600)

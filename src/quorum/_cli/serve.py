@@ -1,0 +1,108 @@
+r"""Run one server of a replicated class until SIGTERM or SIGINT. Programs use `quorum.connect`.
+
+A cluster of one server, for development, alone or with its application:
+
+    quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
+    quorum serve shop:Shop --data-dir data -- gunicorn web:app
+
+The application starts when the server listens, and its `connect()` needs no arguments. A signal
+ends it before the server. If either ends, so does the other. To deploy, restart the whole command.
+
+Several machines share a secret; see `quorum secret`. Run `quorum init data` once, on one of them.
+Their commands then differ only in --listen:
+
+    quorum serve shop:Shop --data-dir data --secret-file site.key --listen 10.0.0.2:7000 \
+        --join 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000
+
+Or give each its --name and the same --members. That cluster is founded when all members run. Any
+other server with a --name, and without --join, waits until `quorum members ... add` adds it.
+
+Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
+
+The exit status is 0 after a signal, 1 if the server could not start or had to stop, and 2 for
+invalid arguments. If the application has failed, it is that of the application.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from argparse import ArgumentParser, Namespace
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from quorum._cli.options import add_secret_file
+from quorum._loading import load_object
+from quorum._replica.serve import serve_with
+from quorum._trio.server import Server
+from quorum.errors import MachineFailed, QuorumError
+from quorum.program import add_application, run_program
+from quorum.settings import Settings, load_settings
+from quorumkit._addresses import parse_address
+from quorumkit._collector import short_collections
+from quorumkit._system import switch_threads_often
+
+
+@short_collections()
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    try:
+        state = load_object(options.state)
+        logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
+        settings = load_settings(default_cluster=type(state).__name__.lower(), **_settings(options))
+        opening = _open_server(state, settings)
+        return trio.run(run_program, opening, settings, options.http, options.application)
+    except MachineFailed:
+        raise  # its traceback leads into the application's code
+    except (QuorumError, OSError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+
+
+@asynccontextmanager
+async def _open_server(state: object, settings: Settings) -> AsyncIterator[Server]:
+    async with serve_with(state, settings) as replica:
+        switch_threads_often()
+        yield replica.server
+
+
+def _settings(options: Namespace) -> dict[str, Any]:
+    """Return the arguments of `serve`."""
+    names = "name", "cluster", "directory", "listen", "file", "join", "secret_file", "insecure"
+    given = {name: getattr(options, name) for name in names}
+    tls: dict[str, Any] = dict(zip(("certificate", "key", "authority"), options.tls, strict=False))
+    if options.tls_clients:
+        tls["clients"] = options.tls_clients
+    if options.members:  # an empty text, as from an unset variable, must found no cluster
+        given["members"] = ",".join(options.members)
+    return given | {"tls": tls or None}
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    add = parser.add_argument
+    add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
+    add("--data-dir", dest="directory", help="this server's own directory")
+    add("--name", help="by default the stored name, or the member at --listen")
+    add("--listen", metavar="HOST:PORT", help="for servers and clients; by default as in --members")
+    add(
+        "--members",
+        action="append",
+        metavar="NAME=HOST:PORT,...",
+        help="the first members; never change the names",
+    )
+    add("--join", action="append", metavar="HOST:PORT,...", help="add this server to their cluster")
+    add_secret_file(parser)
+    add("--insecure", action="store_true", default=None, help="run without a secret or TLS")
+    add("--cluster", help="the cluster's name; by default that of the class, in lower case")
+    add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
+    add("--tls", nargs=3, default=(), metavar=("CERT", "KEY", "CA"), help="PEM files")
+    add("--tls-clients", metavar="NAME,...", help="names in the certificates of clients")
+    add("--config", dest="file", type=Path, help="TOML; see `quorum.serve`")
+    add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
+    add_application(parser)
+    parser.usage = "%(prog)s MODULE:CLASS [OPTION ...] [-- COMMAND ...]"

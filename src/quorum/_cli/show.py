@@ -1,0 +1,44 @@
+"""Print the replicated object of a running cluster, or one field of it, as JSON.
+
+    quorum show 10.0.0.1:7000
+    quorum show 10.0.0.1:7000 orders.17.total
+
+A field is a path of names, keys and positions. The read is linearizable, and the command does not
+need the class. Times are printed as in ISO 8601, and other values that JSON lacks as their `str`.
+
+The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from argparse import ArgumentParser, Namespace
+
+import trio
+
+from quorum._cli.options import add_client, open_client
+from quorum._remote.client import read_as_json
+from quorum.errors import QuorumError
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    add_client(parser)
+    parser.add_argument("field", nargs="?", default="", help="by default the whole object")
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    try:
+        value = json.loads(trio.run(_read, options))
+    except (QuorumError, TypeError, ValueError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+    sys.stdout.write(json.dumps(value, indent=2) + "\n")
+    return 0
+
+
+async def _read(options: Namespace) -> bytes:
+    async with open_client(options) as client:
+        return await read_as_json(client, options.field)

@@ -1,0 +1,131 @@
+"""Show the members of a cluster, its leader, and the release and readiness of each server.
+
+    quorum status 10.0.0.1:7000
+
+One address is enough, because that server names the others. Each server answers for itself, so
+this also works without a leader. A release is the version of the class, and a checksum of its types
+and code: servers with the same files, or the same `__release__`, show the same one.
+
+The last line says how many servers the cluster can lose now. Only voters count that are ready, and
+that reach each other. That line goes to standard error, so a script reads only the table.
+
+The exit status is 0 if all members are ready, 1 if one is not or cannot save its state, and 2 for
+invalid arguments.
+"""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser, Namespace
+from typing import Final
+
+import trio
+
+from quorum._cli.options import add_servers, tls_of
+from quorum._core.extensions.redundancy import TWO_VOTERS
+from quorum._core.messages import Members, NodeId
+from quorum._remote.core.cluster import KnownCluster
+from quorum._remote.core.connection import Greeting
+from quorum._remote.greetings import Answers, greet_all
+from quorum.errors import QuorumError, Unavailable
+from quorumkit._addresses import address_list, format_address
+
+TIMEOUT: Final = 3.0
+
+
+_READY: Final = "ready"
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Declare the arguments of this command."""
+    add_servers(parser)
+    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="seconds for each server")
+
+
+def run(options: Namespace) -> int:
+    """Run the command, and return its exit status."""
+    try:
+        members, rows = trio.run(_survey, options)
+    except (QuorumError, ValueError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+    table = [("NAME", "ADDRESS", "ROLE", "RELEASE", "READINESS"), *rows]
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    for row in table:
+        sys.stdout.write("  ".join(map(str.ljust, row, widths)).rstrip() + "\n")
+    ready = {row[0] for row in rows if row[-1].startswith(_READY)}
+    sys.stdout.flush()
+    if len(members.voters) == 2:
+        sys.stderr.write(f"Warning: {TWO_VOTERS}.\n")
+    sys.stderr.write(f"{_describe_tolerance(members, ready)}\n")
+    return 0 if all(row[-1] == _READY for row in rows) else 1
+
+
+def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:
+    """Say how many servers may fail, whichever they are, so that a majority is still ready."""
+
+    def spare(voters: tuple[NodeId, ...]) -> int:
+        return len(ready.intersection(voters)) - (len(voters) // 2 + 1)
+
+    # During a change of members, both the old and the new voters need their majority.
+    voters = min(members.voters, members.outgoing or members.voters, key=spare)
+    count = max(0, spare(voters))
+    return (
+        f"The cluster can lose {count} {'server' if count == 1 else 'servers'} now (voters: "
+        f"{len(voters)}, ready: {len(ready.intersection(voters))}, needed: {len(voters) // 2 + 1})."
+    )
+
+
+async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
+    """Ask the given servers for the members, and then all other members; return a row for each."""
+    cluster = KnownCluster(address_list(options.servers))
+    tls = tls_of(options)
+    answers = await greet_all(cluster.names, cluster, tls, options.timeout)
+    greetings = [each for each in answers.values() if isinstance(each, Greeting)]
+    if not greetings:
+        raise Unavailable("; ".join(f"{format_address(at)}: {why}" for at, why in answers.items()))
+    members = max(greetings, key=_authority).members
+    if not members.everyone:
+        raise Unavailable("this server belongs to no cluster yet: add it with `quorum members`")
+    cluster.learn(members)
+    answers |= await greet_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
+    return members, [_row(name, members, answers) for name in members.everyone]
+
+
+def _authority(greeting: Greeting) -> tuple[bool, bool]:
+    """Prefer the members that a server with a leader names."""
+    return greeting.leader is not None, bool(greeting.members.everyone)
+
+
+def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
+    # A server that answers under its name counts, even if the members have another address for it.
+    by_name = {
+        each.server: format_address(address)
+        for address, each in answers.items()
+        if isinstance(each, Greeting)
+    }
+    address = by_name.get(name) or dict(members.addresses).get(name, "-")
+    answer = {format_address(at): each for at, each in answers.items()}.get(address)
+    role = "learner" if name in members.learners else "voter"
+    if not isinstance(answer, Greeting):
+        return name, address, role, "-", f"no answer: {answer or 'its address is not known'}"
+    if answer.server != name:
+        return name, address, role, "-", f"no answer: {answer.server} has this address"
+    if members.cluster_id and answer.members.cluster_id not in ("", members.cluster_id):
+        return name, address, role, answer.release, "not ready: it belongs to another cluster"
+    readiness = _describe_readiness(answer, answers)
+    return name, address, "leader" if answer.leader == name else role, answer.release, readiness
+
+
+def _describe_readiness(greeting: Greeting, answers: Answers) -> str:
+    """Count only one of two followers that reach just the leader: they cannot elect another."""
+    if greeting.why_not_ready:
+        return f"not ready: {greeting.why_not_ready}"
+    for other in answers.values():
+        if isinstance(other, Greeting) and not other.why_not_ready:
+            is_cut = other.server in greeting.unconnected and greeting.server in other.unconnected
+            if is_cut and other.server < greeting.server:
+                return f"no connection with {other.server}: check the network between the two"
+    if greeting.why_not_saved:
+        return f"{_READY}, but its state cannot be saved: {greeting.why_not_saved}"
+    return _READY

@@ -1,0 +1,1 @@
+"""The pure core. `quorum.core` describes it, and has its public names."""

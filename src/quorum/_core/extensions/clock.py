@@ -1,0 +1,67 @@
+"""Cluster time: the milliseconds with which a leader stamps its entries.
+
+A deadline in cluster time means the same on every replica, whatever their own clocks say. Cluster
+time runs at the pace of the leader's clock (`State.stamp`), and stands still while there is no
+leader. It never runs faster than the leaders' clocks, so a lease never ends early.
+
+A new leader continues from the latest time that it knows. If it knew only the stamp of its last
+entry, the cluster would lose all the time that has passed since that entry. So there are three more
+sources:
+
+1. Each AppendEntries carries the leader's time, even if it is only a heartbeat.
+2. Each vote carries the voter's time, because a candidate that has restarted has forgotten its own.
+3. With `Tuning.stamp_interval`, an idle leader appends no-op entries, so that the time survives a
+   restart of all servers. The pauses between them double, to spare the disks. Only a command sets a
+   deadline, so the time that such a restart loses is at most about half of a deadline's length.
+
+A server uses such a time only if it comes from the leader that appended the last entry of the
+server's log. The leader of another term may never have had that entry, and its clock may be far
+ahead of the entry's stamp. Continuing from that clock could end a lease early.
+"""
+
+from __future__ import annotations
+
+from quorum._core.log import Log
+from quorum._core.messages import Kind, Term
+from quorum._core.state import State
+
+STAMP_SECONDS_MAX = 600.0
+"""The longest pause between the no-op entries of an idle leader."""
+
+
+def learn(state: State, term: Term, time: int) -> None:
+    """Record that the clock of this term's leader has reached `time`."""
+    if term == state.log.last_term and (term, time) > state.known_time:
+        state.known_time = term, time
+
+
+def latest(state: State) -> int:
+    """Return the latest cluster time from which this server's log may continue."""
+    term, time = state.known_time
+    return max(state.log.last_stamp, time if term == state.log.last_term else 0)
+
+
+def start(state: State) -> None:
+    """Start the clock of a new leader."""
+    state.clock_base, state.clock_origin = latest(state), state.now
+
+
+def stamp_if_idle(state: State) -> None:
+    """Append a no-op entry if the leader has appended nothing for a while."""
+    interval = state.config.tuning.stamp_interval
+    if interval is None or state.founding or state.is_handing_over:
+        return
+    is_idle = state.commit == state.log.last_index
+    seconds = (state.stamp() - state.log.last_stamp) / 1000
+    if is_idle and seconds >= interval and seconds >= _doubled_pause(state.log):
+        state.append(Kind.NOOP, (b"",))
+
+
+def _doubled_pause(log: Log) -> float:
+    """Return twice the seconds before the last entry, if that is a no-op; otherwise 0."""
+    if log.last_index <= log.first:
+        return 0.0
+    pair = log.slice(log.last_index - 1, log.last_index + 1)
+    if pair.kinds[1] != Kind.NOOP:
+        return 0.0
+    return min(2 * (pair.stamps[1] - pair.stamps[0]) / 1000, STAMP_SECONDS_MAX)

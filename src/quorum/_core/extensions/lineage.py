@@ -1,0 +1,45 @@
+"""The ID of a recovered cluster: the ID of its bootstrap, and the index at which its log begins.
+
+A cluster that was recovered from one survivor, or restored from a backup, may lack committed
+entries. So it is a new cluster with a new ID, and the old servers and the new ones refuse each
+other. Its log leaps to an index that the old cluster cannot have reached, so that nothing that is
+derived from an index, such as a session ID or a fencing token, is used twice.
+
+    5d41402abc4b2a76                a cluster as it was bootstrapped
+    5d41402abc4b2a76-65ee3c1b2a400  the same data, recovered at the index 0x65ee3c1b2a400
+
+By default that index is the time of the recovery in microseconds. The same backup may have been
+restored before, and the backup has no record of that. A later time still gives a higher index than
+the earlier cluster has used, unless that cluster has appended a million entries a second on
+average.
+"""
+
+from __future__ import annotations
+
+from quorum._core.messages import ClusterId, Identity, Index, NodeId
+from quorum.errors import WrongCluster
+from quorumkit._cluster_ids import split_id
+
+FIRST_INDEX_MAX = (1 << 60) - 1
+"""The highest index at which a recovered log can begin; it must fit into a cluster ID."""
+
+
+def recovered_id(old: ClusterId, first_index: Index) -> ClusterId:
+    """Return the ID of the cluster that continues the data of `old` from this index on."""
+    return f"{split_id(old)[0]}-{first_index:x}"
+
+
+def first_index_of(cluster_id: ClusterId) -> Index:
+    """Return the index at which the log of a recovered cluster begins; 0 for any other cluster."""
+    return split_id(cluster_id)[1]
+
+
+def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
+    """Raise `WrongCluster` if the sender belongs to a cluster that was founded separately."""
+    if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
+        raise WrongCluster(
+            f"{sender} belongs to the cluster with ID {theirs.cluster_id}, this server to the one "
+            f"with ID {ours.cluster_id}: refused. They were founded separately, or one was "
+            f"recovered from the other, and have different data. To move a server to the other "
+            f"cluster, stop it, set its data directory aside, and start it again"
+        )

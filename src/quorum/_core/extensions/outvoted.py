@@ -1,0 +1,48 @@
+"""Keeps the state of an outvoted server from reaching callers or other servers.
+
+`comparison` finds out which servers are outvoted, and this module has all that follows for their
+requests. `Raft` applies it around the rules of the paper, which know nothing of it.
+"""
+
+from __future__ import annotations
+
+from quorum._core import snapshots
+from quorum._core.effects import Answer, Refusal, SendSnapshot
+from quorum._core.events import Event, Proposed, ReadRequested, SnapshotSent
+from quorum._core.state import State
+
+
+def refuses_caller(state: State, event: Event) -> bool:
+    """On an outvoted server: refuse the event if it is a command or a read, and return True."""
+    if isinstance(event, Proposed | ReadRequested):
+        state.refuse(event.tag, Refusal.DIFFERS)
+        return True
+    return False
+
+
+def withhold(state: State) -> None:
+    """At the end of an outvoted server's step: answer no read, and send no snapshot.
+
+    New reads are refused on arrival, so this concerns the reads that began before the server was
+    outvoted.
+    """
+    withhold_snapshots(state)
+    effects, state.out = state.out, []
+    for effect in effects:
+        if isinstance(effect, Answer):
+            state.refuse(effect.tag, Refusal.DIFFERS)
+        else:
+            state.out.append(effect)
+    while state.waiting_reads:
+        for tag in state.waiting_reads.popleft()[1]:
+            state.refuse(tag, Refusal.DIFFERS)
+
+
+def withhold_snapshots(state: State) -> None:
+    """Copy no state that is wrong, or may be so in a tie. The follower has to wait."""
+    effects, state.out = state.out, []
+    for effect in effects:
+        if isinstance(effect, SendSnapshot):
+            snapshots.on_snapshot_sent(state, SnapshotSent(effect.to, effect.mark, ok=False))
+        else:
+            state.out.append(effect)

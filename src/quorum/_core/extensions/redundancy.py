@@ -1,0 +1,64 @@
+"""The leader's warnings about a cluster that survives fewer failures than its operator expects.
+
+Such a cluster answers all calls, so nobody would notice before the next failure. No rule of Raft
+depends on this module.
+"""
+
+from __future__ import annotations
+
+from quorum._core.effects import Report
+from quorum._core.messages import NodeId
+from quorum._core.progress import Mode, Progress
+from quorum._core.state import State
+from quorum.errors import END_A_TIE
+
+REVIEW_SECONDS = 10.0
+"""The time that a member has to catch up. An ordinary restart takes less."""
+
+TWO_VOTERS = (
+    "Two voters fail more often than one, because the cluster stops when either of them does. "
+    "Add a third server"
+)
+
+
+def review_if_due(state: State) -> None:
+    """Report the members that are behind, and a cluster of two, each once. Leaders only."""
+    if state.now - max(state.reviewed, state.clock_origin) < REVIEW_SECONDS:
+        return
+    state.reviewed = state.now
+    for name, peer in state.peers.items():
+        _review_member(state, name, peer)
+    members = state.log.members
+    has_two_voters = len(members.voters) == 2 and not members.joining
+    if has_two_voters and not state.had_two_voters:
+        text = f"leads a cluster whose voters are {' and '.join(members.voters)}. {TWO_VOTERS}"
+        state.out.append(Report("two_voters", text))
+    state.had_two_voters = has_two_voters
+
+
+def _review_member(state: State, name: NodeId, peer: Progress) -> None:
+    why = _why_behind(state, peer)
+    if why and why != peer.why_behind:
+        text = (
+            f"finds that {name} does not catch up: {why}. It has confirmed the log up to entry "
+            f"{peer.match} of {state.log.last_index}"
+        )
+        state.out.append(Report("member_behind", text))
+    elif peer.why_behind and not why:
+        state.out.append(Report("member_caught_up", f"finds that {name} has caught up"))
+    peer.why_behind, peer.expected = why, state.commit
+
+
+def _why_behind(state: State, peer: Progress) -> str:
+    """Return why a member lacks what was committed at the last review; "" if it has that."""
+    if 0 < peer.state_needed_at <= peer.expected:
+        return "it cannot compute the state from its log, and waits for a snapshot"
+    if peer.match >= peer.expected:
+        return ""
+    if state.now - peer.contact >= state.config.election_timeout:
+        return "it does not answer. Check that it runs, and that its address can be reached"
+    if state.comparison.is_tied and peer.match + 1 < state.log.first:
+        return f"it needs a snapshot, and gets none while the states differ. {END_A_TIE}"
+    if peer.mode is Mode.SNAPSHOT or peer.next < state.log.first or peer.match < peer.snapshot:
+        return "it needs a snapshot, which has not arrived yet. Each failed transfer is logged"
+    return "it answers, but its network, its disk or its state machine is too slow"

@@ -1,0 +1,81 @@
+"""Gives the leader's state to a follower that has the log, but cannot compute the state from it.
+
+That happens when commands were edited after a crash (`quorum._trio.replay_check`), or when the log
+has a call that the follower's release lacks. Such a follower still votes and stores entries, but it
+applies nothing and does not campaign. Its replies say that its machine understands `NO_VERSION`.
+The leader then takes a snapshot and sends it. Unlike a follower in Figure 13, this one restores the
+snapshot although its log has the same entries.
+
+An outvoted follower (see `comparison`) asks in the same way. It keeps its state until the snapshot
+arrives, so it can withdraw the request.
+"""
+
+from __future__ import annotations
+
+from quorum._core.effects import Restore, Role, SendSnapshot, Trim
+from quorum._core.messages import NodeId, ServerDigests, SnapshotMark
+from quorum._core.progress import Progress
+from quorum._core.roles import become_follower
+from quorum._core.state import State
+
+
+def on_state_discarded(state: State) -> None:
+    """Apply nothing more, and do not lead, until a snapshot arrives that is at least as new."""
+    state.needs_state, state.applied = True, 0
+    if state.role is not Role.FOLLOWER:
+        become_follower(state, state.term, None, "it needs the state of another server")
+
+
+def ask_if_due(state: State, leader: ServerDigests | None) -> None:
+    """On an outvoted follower: decide whether to ask. `leader` is None if it is outvoted too.
+
+    With other code, the state would soon differ again. So would it with a command that is not
+    deterministic, which is why there is only one repair in a term. A restart allows one more with
+    any code, because it may have brought a correction.
+    """
+    comparison = state.comparison
+    state.needs_state = (
+        leader is not None
+        and comparison.is_backed_up
+        and comparison.repair_term < state.term
+        and (leader.code == comparison.code or comparison.has_restarted)
+    )
+
+
+def note_replaced(state: State, mark: SnapshotMark) -> None:
+    """On a follower: note that the leader's snapshot replaces the state."""
+    state.needs_state = False
+    if state.outvoted:
+        comparison = state.comparison
+        comparison.repair_term, comparison.repaired_at = state.term, mark.index
+        comparison.has_restarted = False
+
+
+def adopt(state: State, mark: SnapshotMark) -> None:
+    """On a follower that needs the state: restore a snapshot whose entries are in our log.
+
+    The entries after the snapshot stay, because the leader may have counted them. A snapshot that
+    comes too early or is too old is ignored, and the leader sends another one.
+    """
+    log = state.log
+    if state.applying <= mark.index <= state.gate.durable and log.term_at(mark.index) == mark.term:
+        log.compact(mark, 0)
+        state.commit, state.applying = max(state.commit, mark.index), mark.index
+        state.unsnapshotted_bytes = 0
+        note_replaced(state, mark)
+        state.out += Trim(mark, log.first, log.base_term), Restore(mark)
+
+
+def on_state_needed(state: State, name: NodeId, peer: Progress) -> None:
+    """On the leader: send a snapshot of all entries committed before the follower first asked."""
+    peer.state_needed_at = peer.state_needed_at or max(state.commit, state.term_start)
+    if state.log.mark.index < peer.state_needed_at:
+        if state.applying >= peer.state_needed_at and not state.snapshotting:
+            state.snapshot_requested = True
+    elif name in state.sending:
+        # The follower asks until the snapshot has arrived, which is no reason to send another.
+        peer.next_repair = state.now + state.config.election_timeout
+    elif state.now >= peer.next_repair:
+        peer.next_repair = state.now + state.config.election_timeout
+        state.sending[name] = None
+        state.out.append(SendSnapshot(name, state.term, state.round, state.log.mark))

@@ -1,0 +1,140 @@
+"""A summary of a core's state, for monitoring and tests."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from quorum._core.effects import Role
+from quorum._core.extensions import readiness
+from quorum._core.extensions.versions import oldest_voter, other_releases
+from quorum._core.lease import lease_end
+from quorum._core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
+from quorum._core.state import Difference, State
+
+
+@frozen
+class Statistics:
+    """The state of a server, for monitoring and tests."""
+
+    id: NodeId
+    role: Role
+    term: Term
+    vote: NodeId | None
+    leader: NodeId | None
+    commit: Index
+    cluster_commit: Index
+    """The highest commit index that a leader has reported; it may be beyond the local log."""
+    applied: Index
+    first_index: Index
+    last_index: Index
+    last_term: Term
+    snapshot_index: Index
+    durable: Index
+    members: Members
+    members_index: Index
+    match: tuple[tuple[NodeId, Index], ...]
+    """On a leader, the matchIndex of each follower."""
+    contacts: tuple[tuple[NodeId, float], ...]
+    """On a leader, the time of each follower's last answer, on the clock of `step`."""
+    lease_end: float
+    """The end of this server's lease (`Config.read_lease`), on the clock of `step`; minus infinity
+    if it cannot use one."""
+    uncommitted_bytes: int
+    version: int
+    """The state machine version of the newest committed entry or snapshot."""
+    versions: tuple[tuple[NodeId, int], ...]
+    """When leading: the highest version that each follower supports; 0 if unknown."""
+    other_releases: tuple[NodeId, ...]
+    """When leading: the followers that have reported another version or other types than ours."""
+    caught_up: bool
+    """True once the state machine has caught up with the commit index since the server started
+    or last received a snapshot."""
+    removed: bool
+    """The other servers have removed this one from the cluster."""
+    silent: tuple[NodeId, ...]
+    """Voters that do not answer; empty while a leader is known, unless it is this server."""
+    stalled: bool
+    """A write has been under way for longer than `Config.disk_grace`."""
+    vote_counts: bool
+    """A committed configuration names this server, with its data directory, as a voter."""
+    lost: tuple[NodeId, ...]
+    """Voters that have lost their data, if no leader can be elected without them."""
+    awaited_cluster: ClusterId
+    """The ID of a cluster that this server has found, while it has none of its data."""
+    server_id: ServerId
+    """Identifies this server's data directory."""
+    cluster_id: ClusterId
+    """Identifies the cluster; empty before its bootstrap."""
+    compared: Index = 0
+    """The newest index at which a majority is known to have had this server's state."""
+    difference: Difference | None = None
+    """How this server's state differs from that of others; None if no difference is known."""
+    outvoted: tuple[NodeId, ...] = ()
+    """When leading: the followers that say that their states are wrong or missing."""
+    last_difference: Difference | None = None
+    """Like `difference`, but it stays after a repair."""
+    awaits_agreement: bool = False
+    """This server has not been seen to have the state of a majority since it started."""
+    needs_state: bool = False
+    """The replay of its log could not be trusted, so it waits for the leader's snapshot."""
+    oldest_voter: NodeId | None = None
+    """When leading: the voter with the oldest release, if that is older than ours."""
+    keeps_up: bool = False
+    """The state machine has applied all that was committed an election timeout or two ago."""
+    searching: bool = False
+    """This server has no data, and still asks the others whether a cluster exists."""
+    promotes_learners: bool = False
+    """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
+    stopped: bool = False
+    """The server has stopped or failed. It is then a follower that knows no leader."""
+    why_not_saved: str = ""
+    """The error of the last snapshot, with its remedy; empty if that snapshot was saved."""
+
+
+def statistics_of(state: State) -> Statistics:
+    """Return the summary of a state."""
+    log = state.log
+    return Statistics(
+        id=state.id,
+        role=state.role,
+        term=state.term,
+        vote=state.vote,
+        leader=state.leader,
+        commit=state.commit,
+        cluster_commit=max(state.commit, state.leader_commit),
+        applied=state.applied,
+        first_index=log.first,
+        last_index=log.last_index,
+        last_term=log.last_term,
+        snapshot_index=log.mark.index,
+        durable=state.gate.durable,
+        members=log.members,
+        members_index=log.members_index,
+        match=tuple((name, peer.match) for name, peer in state.peers.items()),
+        contacts=tuple((name, peer.contact) for name, peer in state.peers.items()),
+        lease_end=lease_end(state),
+        uncommitted_bytes=state.uncommitted_bytes,
+        version=log.version_at(state.commit),
+        versions=tuple((name, peer.version) for name, peer in state.peers.items()),
+        other_releases=other_releases(state),
+        oldest_voter=oldest_voter(state),
+        caught_up=state.caught_up,
+        keeps_up=readiness.keeps_up(state),
+        removed=state.removed,
+        silent=readiness.silent_voters(state),
+        stalled=state.stalled,
+        vote_counts=readiness.vote_counts(state),
+        lost=readiness.lost_majority(state),
+        awaited_cluster="" if log.last_index else state.known_cluster,
+        searching=state.searching and bool(log.members.voters) and not log.last_index,
+        server_id=state.identity.server_id,
+        cluster_id=log.members.cluster_id,
+        compared=state.comparison.agreed,
+        difference=state.comparison.difference
+        if state.outvoted or state.comparison.is_tied
+        else None,
+        last_difference=state.comparison.difference,
+        awaits_agreement=state.comparison.is_required,
+        needs_state=state.needs_state,
+        outvoted=tuple(name for name, peer in state.peers.items() if peer.is_outvoted),
+    )

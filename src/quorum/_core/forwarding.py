@@ -1,0 +1,132 @@
+"""Requests that are made at a follower, and forwarded to the leader.
+
+Changes of members and versions are always forwarded, commands only with `Config.forward`. The
+leader appends the entries as its own and answers with their index. From then on the follower's
+caller waits until the follower has applied the entry at that index. A request or an answer
+may get lost; then the outcome is unknown, and the caller gets `Refusal.UNKNOWN`.
+"""
+
+from __future__ import annotations
+
+from quorum._core.effects import Admit, Refusal, Refuse
+from quorum._core.events import Proposed, Tag
+from quorum._core.messages import Forward, ForwardReply, Index, Kind, NodeId
+from quorum._core.state import Asked, State
+
+SEEN_FORWARDS_MAX = 10_000
+"""The number of forwarded requests that a leader remembers one by one, in order to drop duplicates.
+Of the older ones it keeps the highest ID in each series, for as many series."""
+
+SERIES_LENGTH = 1 << 32
+"""A follower's request IDs count up from a random number at each start. So those with the same
+quotient by this length, a series, come from one process, and the lower one is the older one."""
+
+
+def forward(state: State, leader: NodeId, event: Proposed) -> None:
+    """Send a caller's commands to the leader."""
+    _send(state, leader, event.tag, event.commands)
+
+
+def forward_change(
+    state: State, tag: Tag, kind: Kind, payload: bytes, expected: Index | None = None
+) -> None:
+    """Send a change of members or version to the leader, if there is one."""
+    if state.leader is None:
+        state.refuse(tag, Refusal.NOT_LEADER)
+    else:
+        _send(state, state.leader, tag, (payload,), kind=kind, expected=expected)
+
+
+def _send(
+    state: State,
+    leader: NodeId,
+    tag: Tag,
+    payloads: tuple[bytes, ...],
+    *,
+    kind: Kind = Kind.COMMAND,
+    expected: Index | None = None,
+) -> None:
+    context, deadline = state.new_context(), state.now + state.config.election_timeout
+    state.forwarded[context] = Asked((tag,), state.now, deadline)
+    state.send(leader, Forward(state.term, context, payloads, kind, expected))
+
+
+def note_received(state: State, sender: NodeId, message: Forward) -> bool:
+    """Remember a follower's request; return whether it may have arrived before."""
+    context = message.context
+    forgotten = state.forgotten_forwards.get((sender, context // SERIES_LENGTH), -1)
+    if context <= forgotten or (sender, context) in state.seen_forwards:
+        return True
+    state.seen_forwards[sender, context] = None
+    if len(state.seen_forwards) > SEEN_FORWARDS_MAX:
+        _forget_oldest(state)
+    return False
+
+
+def _forget_oldest(state: State) -> None:
+    sender, context = next(iter(state.seen_forwards))
+    del state.seen_forwards[sender, context]
+    forgotten, series = state.forgotten_forwards, (sender, context // SERIES_LENGTH)
+    forgotten[series] = max(context, forgotten.pop(series, -1))
+    if len(forgotten) > SEEN_FORWARDS_MAX:
+        del forgotten[next(iter(forgotten))]
+
+
+def on_forward(state: State, sender: NodeId, message: Forward) -> None:
+    """Append a follower's commands, or refuse them."""
+    if note_received(state, sender, message):
+        return
+    if state.leader != state.id:
+        refusal = Refusal.NOT_LEADER
+    elif state.is_handing_over:
+        refusal = Refusal.TRANSFERRING
+    elif state.is_paused:
+        refusal = Refusal.PAUSED
+    elif state.is_full:
+        refusal = Refusal.DISK_FULL
+    elif state.overloaded:
+        refusal = Refusal.OVERLOADED
+    else:
+        first = state.append(Kind.COMMAND, message.commands)
+        state.note_awaited(sender, state.log.last_index)
+        reply(state, sender, message, Admit(0, first, state.term))
+        return
+    reply(state, sender, message, Refuse(0, refusal))
+
+
+def reply(state: State, sender: NodeId, message: Forward, answer: Admit | Refuse) -> None:
+    """Send a follower the answer to its request."""
+    if isinstance(answer, Admit):
+        result = ForwardReply(state.term, message.context, answer.first)
+    else:
+        result = ForwardReply(state.term, message.context, None, answer.reason.name, answer.detail)
+    state.send(sender, result)
+
+
+def on_forward_reply(state: State, reply: ForwardReply) -> None:
+    """Give the caller the leader's answer: an index, or a refusal."""
+    if reply.refusal == Refusal.NOT_LEADER.name:
+        # It still receives our large commands, but that must no longer put off an election.
+        state.leader_server_id = None
+    asked = state.forwarded.pop(reply.context, None)
+    if asked is None:
+        return
+    (tag,) = asked.tags
+    if reply.refusal == Refusal.NOT_LEADER.name:
+        # It may have appended another copy of the request while it led, and forgotten that since.
+        state.refuse(tag, Refusal.UNKNOWN)
+    elif reply.first is None:
+        state.refuse(tag, Refusal[reply.refusal], reply.detail)
+    elif reply.first <= state.applying:
+        # The entry was applied before the answer came, so its result is gone.
+        state.refuse(tag, Refusal.UNKNOWN)
+    else:
+        state.out.append(Admit(tag, reply.first, reply.term))
+
+
+def give_up(state: State, *, before: float = float("inf")) -> None:
+    """Refuse requests whose answers are overdue: their outcome is unknown."""
+    late = [context for context, asked in state.forwarded.items() if asked.deadline <= before]
+    for context in late:
+        (tag,) = state.forwarded.pop(context).tags
+        state.refuse(tag, Refusal.UNKNOWN)

@@ -1,0 +1,143 @@
+"""Read leases: after a confirmed read, a server reads without messages for a short time.
+
+A lease counts from the moment at which that read began. The leader and any follower or learner can
+hold one. Only reads with `lease=True` use it. There are five rules:
+
+1. **A new leader commits nothing for the length of a lease.**
+2. **A leader commits only entries that all holders have acknowledged,** until their leases end.
+3. **A follower that lacks an entry which a majority has gets no lease.**
+4. **A holder reads only when it has applied all that it has acknowledged** or, as the leader,
+   committed.
+5. **The length is in the log,** as `Members.read_lease`. A leader grants only a committed length,
+   and appends another one only when all leases have ended.
+
+So a read under a lease sees every committed entry. The holder had acknowledged those that were
+committed before the grant (3) and those that its leader has committed since (2), and it has applied
+them (4). No newer leader has committed any: the confirmed read proves that none was elected before
+the lease began (see `reads`), so each of them still waits (1). It waits long enough, because it has
+the committed length in its log, and no shorter one follows there while the lease lasts (5).
+
+- **Clocks** need not agree, but none may run over `CLOCK_RATIO_MAX` times as fast as another.
+  Otherwise a read can be stale. No clock can lose a commit, because leases only delay commits, and
+  elections know nothing of them. If a machine may be suspended, give the core a clock that counts
+  that time, such as `CLOCK_BOOTTIME`.
+- **Restarts and transfers** need no exception, and nothing is saved. A holder that restarts has no
+  lease. A leader that restarts has forgotten the holders, but can lead only in a new term, where
+  rule 1 holds. That goes for a sole voter too, whose learners may hold leases.
+- **A holder is a disk,** not a name (`identity`, rule 2). If it is removed, or another disk takes
+  its name, it acknowledges nothing more, so commits wait until its lease ends.
+- **A holder that fails** delays commits once, because rule 3 denies it the next lease.
+- **A snapshot** from the leader raises the commit index, so rule 4 waits until it is restored.
+- **A recovered cluster** is a new one. Its leader switches leases on again.
+
+Rule 1 resembles LeaseGuard (Davis et al., 2025), and rules 2 to 4 resemble "Paxos Quorum Leases"
+(Moraru et al., SoCC 2014). The lease of thesis 6.4.1 would help only the leader.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from attrs import evolve
+
+from quorum._core.membership import append_configuration
+from quorum._core.messages import Index, NodeId, ServerId
+from quorum._core.state import State
+
+CLOCK_RATIO_MAX = 1.25
+"""A leader waits so many times the length of a lease, because the holder's clock may be slower."""
+
+UNKNOWN_HOLDERS = ("", "")
+"""Stands for the holders of older terms in `State.holders`. It acknowledges nothing."""
+
+
+# The leader.
+
+
+def await_older_leases(state: State) -> None:
+    """Rule 1: on election, assume that some server has just received a lease."""
+    if length := state.log.members.read_lease:
+        state.holders[UNKNOWN_HOLDERS] = state.now + CLOCK_RATIO_MAX * length
+
+
+def committable(state: State, index: Index) -> Index:
+    """Rule 2: return how far the leader may commit, if a majority has the entries up to `index`."""
+    for name, server_id in state.holders:
+        match = _acknowledged(state, name, server_id)
+        state.note_awaited(name, match)  # it cannot use its lease until it learns of the commit
+        index = min(index, match)
+    return index
+
+
+def grant(state: State, name: NodeId, server_id: ServerId) -> float:
+    """Rule 3: grant a lease to a follower whose read is confirmed. Return its length, or 0."""
+    length = grantable_length(state)
+    if not length or _acknowledged(state, name, server_id) < max(state.commit, state.replicated()):
+        return 0.0
+    state.holders[name, server_id] = state.now + CLOCK_RATIO_MAX * length
+    return length
+
+
+def expire(state: State) -> None:
+    """Forget the holders whose leases have ended."""
+    state.holders = {holder: end for holder, end in state.holders.items() if end > state.now}
+
+
+def _acknowledged(state: State, name: NodeId, server_id: ServerId) -> Index:
+    peer = state.peers.get(name)
+    return peer.match if peer is not None and peer.server_id == server_id else 0
+
+
+# The holder.
+
+
+def take(state: State, begun: float, length: float) -> None:
+    """Take the lease, if any, that came with the confirmation of a read that began at `begun`."""
+    if length:
+        state.lease = max(state.lease, (state.term, begun + length))
+
+
+def lease_end(state: State) -> float:
+    """Return until when no server has a higher commit index than ours; minus infinity if unknown.
+
+    This is the first half of rule 4. A follower may have acknowledged all its durable entries.
+    """
+    term, end = state.lease
+    if term != state.term or state.leader is None:
+        return -inf
+    return end if state.is_leader or state.commit >= state.gate.durable else -inf
+
+
+def readable_until(state: State) -> float:
+    """Rule 4: return until when the state machine can be read as it is, or minus infinity."""
+    is_current = state.applied >= state.commit and not state.outvoted
+    return lease_end(state) if is_current else -inf
+
+
+# The length.
+
+
+def grantable_length(state: State) -> float:
+    """Rule 5: return the length of new leases. It is 0 while the configuration is changing."""
+    length = state.log.members.read_lease
+    return length if length and state.is_settled and length == _wanted_length(state) else 0.0
+
+
+def update_length(state: State) -> None:
+    """Rule 5: on the leader, append the length that the members want, once no lease is left."""
+    members, wanted = state.log.members, _wanted_length(state)
+    _, own_end = state.lease
+    if wanted == members.read_lease or state.holders or state.now < own_end:
+        return
+    if state.is_settled and not members.joint and not state.is_handing_over:
+        append_configuration(state, evolve(members, read_lease=wanted))
+
+
+def _wanted_length(state: State) -> float:
+    """Return the shortest `Config.read_lease` of all members.
+
+    A member that has not answered this leader counts with the present length.
+    """
+    present = state.log.members.read_lease
+    reported = [present if it.read_lease is None else it.read_lease for it in state.peers.values()]
+    return float(min([state.config.read_lease or 0.0, *reported]))

@@ -1,0 +1,558 @@
+"""Raft as one function on values: events in, effects out.
+
+    effects = raft.step(events, now=...)   # a batch in, a batch out; nothing else changes anything
+    raft.deadline                          # call step again at this time at the latest
+
+A step first handles all events, then checks the timers, and then emits one round of messages and
+one disk write for the whole batch. So a server that was paused processes the messages that it
+missed before it acts on a timeout. A step that only confirms leadership for a read has no timers,
+entries or writes to handle; see `extensions.confirmation`.
+
+Reading order:
+
+1. The paper: `state` (Figure 2's box), `messages` (its RPCs), `roles` (Figure 4), `election` (§5.2,
+   §5.4.1), `replication` (§5.3, §5.4.2), `membership` (§6) and `snapshots` (§7). They use `log`,
+   `progress` and `majority`.
+2. The thesis: `transfer` (3.10), `forwarding` (6.2) and `reads` (6.4), on which `lease` builds.
+3. The contract with a driver: `events`, `effects`, and `durability`, which holds messages until the
+   disk has synced.
+4. Our own additions, in `extensions`. The rules above can be read without them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from math import inf
+from typing import TYPE_CHECKING, assert_never, get_args
+
+from quorum._config import Config
+from quorum._core import (
+    election,
+    forwarding,
+    lease,
+    membership,
+    reads,
+    replication,
+    snapshots,
+    transfer,
+)
+from quorum._core.durability import DurabilityGate
+from quorum._core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore
+from quorum._core.events import (
+    Compacted,
+    Digested,
+    EntriesApplied,
+    Event,
+    MembersProposed,
+    NotCompacted,
+    PartReceived,
+    PeerStopped,
+    Persisted,
+    Proposed,
+    ReadRequested,
+    Received,
+    Recovered,
+    RoomChanged,
+    SearchEnded,
+    SnapshotArrived,
+    SnapshotRequested,
+    SnapshotSent,
+    StateAccepted,
+    StateBackedUp,
+    StateDiscarded,
+    TransferRequested,
+    UpgradeProposed,
+)
+from quorum._core.extensions import (
+    clock,
+    comparison,
+    confirmation,
+    identity,
+    outvoted,
+    readiness,
+    redundancy,
+    repair,
+    screening,
+    versions,
+)
+from quorum._core.extensions.statistics import Statistics, statistics_of
+from quorum._core.log import Log
+from quorum._core.messages import (
+    AppendEntries,
+    AppendReply,
+    ConfirmLeader,
+    ConfirmReply,
+    Digests,
+    Forward,
+    ForwardReply,
+    Identity,
+    Index,
+    InstallSnapshot,
+    Kind,
+    Members,
+    Message,
+    NodeId,
+    ReadIndex,
+    ReadIndexReply,
+    RequestVote,
+    ServerId,
+    SnapshotMark,
+    Term,
+    TimeoutNow,
+    VoteReply,
+    read_version,
+)
+from quorum._core.roles import become_follower, check_quorum, on_part_received, withdraw
+from quorum._core.state import Difference, State
+from quorumkit._contract import HALF_DONE, ROUNDING, foreign, invalid_time, refuse_foreign
+
+if TYPE_CHECKING:
+    from random import Random
+
+__all__ = ["APPLY_AHEAD_MAX", "Raft", "Statistics"]
+
+APPLY_AHEAD_MAX = 16_384
+"""The limit on entries that were passed to the state machine but are not applied yet."""
+
+_MESSAGES = frozenset(get_args(Message))
+
+
+class Raft:
+    """One server of a Raft cluster, as a deterministic state machine without I/O."""
+
+    def __init__(
+        self,
+        id: NodeId,
+        recovered: Recovered,
+        config: Config,
+        *,
+        now: float,
+        random: Random,
+        machine_version: int = 1,
+        machine_release: int = 0,
+        machine_schemas: bytes = b"",
+        searching: bool = False,
+        applied: Index = 0,
+        code: int = 0,
+        difference: Difference | None = None,
+        agreed: Index = 0,
+    ) -> None:
+        """Start as a follower (§5.2) from the recovered state.
+
+        A new cluster starts with the same `recovered.mark.members` on each of its servers; a server
+        that is to be added later starts with none. `random` must differ between servers and starts.
+        `machine_version` is the highest version of commands that the machine here understands. With
+        `searching` a server with an empty log starts no election before the event `SearchEnded`.
+        `applied` is the last entry of a machine that has its state already. It is 0, or an entry
+        from the snapshot's mark on; `Restore` and `Apply` are then left out up to there. With
+        the identity of an application's `code`, the server is not ready before a comparison. With
+        a `difference` from before the restart, it begins as outvoted or tied.
+        """
+        log = Log(recovered.mark, recovered.entries, recovered.base_term)
+        self._state = state = State(
+            id=id,
+            config=config,
+            random=random,
+            now=now,
+            term=recovered.term,
+            vote=recovered.vote,
+            log=log,
+            gate=DurabilityGate(durable=log.last_index),
+            machine_version=machine_version,
+            machine_release=machine_release,
+            machine_schemas=machine_schemas,
+            identity=Identity(recovered.server_id),
+            searching=searching,
+            commit=applied or log.mark.index,
+            applied=applied,
+            applying=applied or log.mark.index,
+        )
+        comparison.start(state, code, difference)
+        state.comparison.agreed_before_start = agreed
+        if applied:
+            state.unsnapshotted_bytes = log.size(log.mark.index + 1, applied + 1)
+        elif log.mark.index:
+            state.out.append(Restore(log.mark))
+        identity.note_cluster(state)
+        state.restart_election_timer()
+        if config.campaign_at_start:  # a short, but still random, wait avoids split votes
+            state.election_deadline = now + (state.election_deadline - now) / 20
+
+    def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
+        """Handle these events and all expired timers, and return the effects to perform.
+
+        Raises:
+            ValueError: `now` goes back, or an event confirms work that the core has not asked for.
+            TypeError: an event, or its message, is not one of `quorum.core`.
+
+        """
+        state = self._state
+        if state.now <= now < inf:
+            state.now = now
+        elif not state.now - ROUNDING <= now < inf:
+            raise invalid_time(now, state.now)
+        match events:
+            case [event] if state.now < self.deadline and confirmation.try_short_step(state, event):
+                if state.mail:
+                    self._post()
+            case _:
+                for event in events:
+                    if not (state.outvoted and outvoted.refuses_caller(state, event)):
+                        self._handle(event)
+                self._check_timers()
+                self._act()
+        if state.outvoted:
+            outvoted.withhold(state)
+        elif state.comparison.is_tied:
+            outvoted.withhold_snapshots(state)
+        effects, state.out = state.out, []
+        return effects
+
+    @property
+    def deadline(self) -> float:
+        """The latest time at which `step` must be called again, even without events."""
+        state = self._state
+        if state.is_leader:
+            beat, notice = state.heartbeat_deadline, state.commit_notice
+            deadline = min(notice, beat)
+            if state.holders:
+                deadline = min(deadline, *state.holders.values())
+        elif not state.asked and not state.forwarded:
+            deadline = state.election_deadline
+        else:
+            asked = (*state.asked.values(), *state.forwarded.values())
+            deadline = min([state.election_deadline, *[question.deadline for question in asked]])
+        return min(deadline, state.transfer.deadline) if state.transfer else deadline
+
+    @property
+    def identity(self) -> Identity:
+        """The server ID and cluster ID that accompany each outgoing message."""
+        return self._state.identity
+
+    @property
+    def is_outvoted(self) -> bool:
+        """True while this server's state is known to be wrong."""
+        return self._state.outvoted
+
+    @property
+    def member_schemas(self) -> Mapping[NodeId, bytes]:
+        """The `machine_schemas` of the members that are known to have others than this server."""
+        return self._state.member_schemas
+
+    def last_agreed(self) -> Index:
+        """Return the last entry at which the state was right, which is `agreed` after a restart."""
+        return self._state.comparison.last_agreed
+
+    @property
+    def snapshot_mark(self) -> SnapshotMark:
+        """The mark of the current snapshot."""
+        return self._state.log.mark
+
+    def mark_at(self, index: Index) -> SnapshotMark:
+        """Return the mark for a snapshot of an applied entry, from `snapshot_mark` on."""
+        return self._state.log.mark_at(index)
+
+    def leased_index(self) -> tuple[Index, float]:
+        """Return the commit index, and until when the machine can be read without a barrier.
+
+        Each step can withdraw the result, so replace it before you perform that step's effects.
+        """
+        return self._state.commit, lease.readable_until(self._state)
+
+    def _handle(self, event: Event) -> None:
+        """Dispatch the events of every round. Comparing types is much faster than `match`."""
+        state = self._state
+        if type(event) is Received:
+            if type(event.message) not in _MESSAGES:
+                raise foreign(event.message, "a message of quorum.core")
+            if screening.admits(state, event.sender, event.message, event.identity):
+                self._receive(event.sender, event.message, event.identity)
+        elif type(event) is ReadRequested:
+            reads.on_read_requested(state, event)
+        elif type(event) is Persisted:
+            state.gate.persisted_up_to(event.ticket)
+            election.own_vote_durable(state)
+        elif type(event) is EntriesApplied:
+            if event.index > state.applying:
+                raise self._not_given(event)
+            if event.index > state.applied:
+                state.applied = event.index
+            reads.answer(state)
+        elif type(event) is Proposed:
+            if not event.commands or not isinstance(event.commands[0], bytes):
+                raise TypeError(f"`Proposed` needs a tuple of bytes that is not empty. {HALF_DONE}")
+            replication.on_proposed(state, event)
+        else:
+            self._handle_rare(event)
+
+    def _handle_rare(self, event: Event) -> None:
+        state = self._state
+        assert not isinstance(
+            event, Received | ReadRequested | Persisted | EntriesApplied | Proposed
+        )
+        match event:
+            case MembersProposed():
+                membership.on_members_proposed(state, event)
+            case UpgradeProposed():
+                versions.on_upgrade_proposed(state, event)
+            case TransferRequested():
+                transfer.on_transfer_requested(state, event)
+            case Digested():
+                comparison.on_digested(state, event)
+            case Compacted() if event.mark.index > state.applying:
+                raise self._not_given(event)
+            case Compacted():
+                snapshots.on_compacted(state, event.mark, keep_tail=event.keep_tail)
+            case NotCompacted():
+                snapshots.on_not_compacted(state, event.mark)
+            case SnapshotRequested():
+                state.snapshot_requested = True
+                snapshots.take_if_due(state)
+            case PeerStopped():
+                election.on_peer_stopped(state, event.peer)
+            case SearchEnded():
+                identity.on_search_ended(state, event)
+            case PartReceived():
+                on_part_received(state, event.peer, event.server_id)
+            case SnapshotArrived():
+                self._receive_snapshot(event)
+            case SnapshotSent():
+                snapshots.on_snapshot_sent(state, event)
+            case StateDiscarded():
+                repair.on_state_discarded(state)
+            case StateBackedUp():
+                state.comparison.is_backed_up = True
+            case RoomChanged():
+                state.is_full = event.is_full
+            case StateAccepted():
+                comparison.on_state_accepted(state)
+            case _ as never:
+                refuse_foreign(never, "an event of quorum.core")
+
+    def _not_given(self, event: EntriesApplied | Compacted) -> ValueError:
+        return ValueError(
+            f"{event} is ahead of the entries that the state machine was given, which end at "
+            f"{self._state.applying}. {HALF_DONE}"
+        )
+
+    def _receive(self, sender: NodeId, message: Message, origin: Identity) -> None:
+        state, server_id = self._state, origin.server_id
+        if type(message) is RequestVote:
+            election.on_request_vote(state, sender, message, server_id)
+            return
+        if type(message) is VoteReply:
+            election.on_vote_reply(state, sender, message, server_id)
+            return
+        # All messages but votes obey the same rule on terms.
+        self._notice_term(sender, message.term)
+        if message.term < state.term:
+            self._reject_stale(sender, message)
+        elif type(message) is AppendReply:
+            replication.on_append_reply(state, sender, message, server_id)
+        elif type(message) is AppendEntries:
+            state.leader_server_id = server_id
+            if identity.is_same_bootstrap(state, origin):
+                replication.on_append_entries(state, sender, message)
+            else:
+                replication.on_other_bootstrap(state, sender, message)
+        else:
+            self._receive_rare(sender, message, server_id)
+
+    def _receive_rare(self, sender: NodeId, message: Message, server_id: ServerId) -> None:
+        state = self._state
+        assert not isinstance(message, (RequestVote, VoteReply, AppendEntries, AppendReply))
+        if isinstance(message, (ReadIndex, Forward)):
+            state.thrift.note_request(state, sender)
+        match message:
+            case ConfirmLeader():
+                confirmation.on_confirm_leader(state, sender, message)
+            case ConfirmReply():
+                confirmation.on_confirm_reply(state, sender, message, server_id)
+            case InstallSnapshot():
+                snapshots.on_install_snapshot(state, sender, message)
+            case ReadIndex():
+                reads.on_read_index(state, sender, message, server_id)
+            case Forward():
+                if message.kind is Kind.COMMAND or state.leader != state.id:
+                    forwarding.on_forward(state, sender, message)
+                else:
+                    self._on_forwarded_change(sender, message)
+            case ForwardReply():
+                forwarding.on_forward_reply(state, message)
+            case TimeoutNow():
+                election.on_timeout_now(state, sender, message)
+            case Digests():
+                comparison.on_digests(state, sender, message)
+            case ReadIndexReply():
+                reads.on_read_index_reply(state, message)
+            case _ as never:
+                assert_never(never)
+
+    def _receive_snapshot(self, event: SnapshotArrived) -> None:
+        message = InstallSnapshot(event.term, event.round, event.mark)
+        origin = Identity(cluster_id=event.mark.members.cluster_id)
+        if screening.admits(self._state, event.sender, message, origin):
+            self._notice_term(event.sender, event.term)
+            snapshots.on_snapshot_arrived(self._state, event)
+
+    def _on_forwarded_change(self, sender: NodeId, message: Forward) -> None:
+        """Handle a change of members or version that a follower has forwarded, and answer it."""
+        state, (payload,) = self._state, message.commands
+        if forwarding.note_received(state, sender, message):
+            return
+        answers = len(state.out)
+        if message.kind is Kind.MEMBERS:
+            members = Members.from_bytes(payload)
+            membership.on_members_proposed(state, MembersProposed(0, members, message.expected))
+        else:
+            upgrade = UpgradeProposed(0, read_version(payload), message.expected)
+            versions.on_upgrade_proposed(state, upgrade)
+        answer = state.out.pop()
+        assert len(state.out) == answers, "there is one answer to a request"
+        assert isinstance(answer, Admit | Refuse)
+        forwarding.reply(state, sender, message, answer)
+
+    def _notice_term(self, sender: NodeId, term: Term) -> None:
+        """Step down if a message has a newer term (Figure 2, All Servers).
+
+        "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to
+        follower."
+        """
+        if term > self._state.term:
+            become_follower(self._state, term, None, f"{sender} is in term {term}")
+
+    def _reject_stale(self, sender: NodeId, message: Message) -> None:
+        """Reject a request of an older term: "reply false if term < currentTerm"."""
+        state = self._state
+        match message:
+            case AppendEntries() | InstallSnapshot() | ConfirmLeader():
+                # The reply has round 0, not the round of the request. The sender may have restarted
+                # and won our present term, and would then take the old number for a round of that
+                # term.
+                state.send(sender, state.reply(0, None))
+            case ReadIndex():
+                state.send(sender, ReadIndexReply(state.term, message.context, None))
+            case Forward():
+                refusal = Refusal.NOT_LEADER.name
+                state.send(sender, ForwardReply(state.term, message.context, None, refusal))
+            case _:
+                pass  # stale replies are ignored
+
+    def _check_timers(self) -> None:
+        state = self._state
+        if state.stalled:
+            withdraw(state)
+        if state.holders:
+            lease.expire(state)
+        if not state.is_leader:
+            if state.asked or state.forwarded:
+                reads.expire_asked(state)
+                forwarding.give_up(state, before=state.now)
+            if state.now >= state.election_deadline:
+                election.election_timeout(state)
+        elif state.now >= state.heartbeat_deadline:
+            state.beat = True
+            check_quorum(state)
+            if state.is_leader:
+                clock.stamp_if_idle(state)
+                comparison.exchange_if_due(state)
+                redundancy.review_if_due(state)
+                lease.update_length(state)
+
+    def _act(self) -> None:
+        """Emit the effects for all events of this step."""
+        state = self._state
+        if state.is_leader:
+            self._lead()
+        if state.transfer is not None:
+            transfer.pursue(state, state.transfer)
+        if state.is_leader and membership.is_removed(state):
+            transfer.hand_over(state)
+            become_follower(state, state.term, None, "removed from the cluster")
+            state.removed = state.id not in state.log.members.everyone
+        if not state.identity.cluster_id:
+            identity.note_cluster(state)
+        if not state.caught_up:
+            readiness.note_catching_up(state)
+        readiness.note_pace(state)
+        state.announce()
+        persist = self._persist()
+        if state.mail or state.gate.held:
+            self._post()  # send first, so that our disk write runs in parallel (thesis 10.2.1)
+        if persist is not None:
+            state.out.append(persist)
+        if state.commit > state.applying and not state.needs_state:
+            self._apply()
+
+    def _lead(self) -> None:
+        """Do what a leader must do at the end of a step: commit, append, send and confirm reads."""
+        state, log = self._state, self._state.log
+        if state.commit < log.last_index:
+            replication.advance_commit(state)
+        if state.founding:
+            identity.found(state)
+        if state.disks_changed:
+            identity.update_server_ids(state)
+        if log.members.outgoing:
+            membership.leave_joint(state)
+        if log.members.joining:
+            membership.promote_learners(state)
+        if state.early_reads:
+            reads.start_early_reads(state)
+        replication.replicate(state)
+        replication.send_awaited_commits(state)
+        if state.reads:
+            reads.confirm(state)
+        if state.snapshot_requested:
+            snapshots.take_if_due(state)
+
+    def _persist(self) -> Persist | None:
+        """Return one write for all changes of this step."""
+        state = self._state
+        if not state.hard_changed and state.unsaved is None and state.reset is None:
+            return None
+        last = state.log.last_index
+        ticket = state.gate.issue(last, state.now, hard=state.hard_changed)
+        entries = None if state.unsaved is None else state.cut(state.unsaved, last + 1)
+        persist = Persist(ticket, state.term, state.vote, entries, state.reset)
+        state.hard_changed, state.unsaved, state.reset = False, None, None
+        return persist
+
+    def _post(self) -> None:
+        """Send this step's messages, except those that must wait for the disk.
+
+        Messages of an older term are dropped, because their leader or election is obsolete.
+        """
+        state = self._state
+        gate = state.gate
+        for send in gate.release():
+            if send.message.term >= state.term:
+                state.out.append(send)
+        for send, durable in state.mail:
+            ticket = gate.issued if durable else gate.hard
+            if send.message.term < state.term:
+                continue
+            if ticket <= gate.persisted:
+                state.out.append(send)
+            else:
+                gate.hold(ticket, send)
+        state.mail.clear()
+
+    def _apply(self) -> None:
+        """Hand the state machine the entries that are committed, and durable on our own disk.
+
+        "If commitIndex > lastApplied: increment lastApplied, apply log[lastApplied] to state
+        machine" (Figure 2, All Servers).
+        """
+        state = self._state
+        ready = min(state.commit, state.gate.durable, state.applied + APPLY_AHEAD_MAX)
+        if ready > state.applying:
+            run = state.cut(state.applying + 1, ready + 1)
+            state.applying = ready
+            state.unsnapshotted_bytes += sum(map(len, run.payloads))
+            state.out.append(Apply(run))
+            snapshots.take_if_due(state)
+
+    def statistics(self) -> Statistics:
+        """Return the current state, for monitoring and tests."""
+        return statistics_of(self._state)

@@ -1,0 +1,237 @@
+"""Linearizable reads without writing to the log: ReadIndex (thesis 6.4).
+
+1. The leader must have committed an entry of its own term; until then it may not know which entries
+   are committed (§8). Reads that come earlier wait.
+2. The leader notes its commit index as the read's index.
+3. The leader makes sure that it still leads: it sends a round of messages *after* the read came,
+   and waits until a majority has answered. Rounds are numbered, and an answer to an earlier round
+   proves nothing. All reads of one step share a round, of AppendEntries or of the cheaper messages
+   in `confirmation`.
+4. Once the machine has applied up to the read's index, the read may look at the state.
+
+A follower asks the leader for steps 1 to 3 and does step 4 itself. If the leader and that follower
+are a majority, as they are among three voters, the request itself replaces the round of step 3.
+`request_proves_term` has the argument. A server that holds a `lease` needs only steps 2 and 4.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from quorum._core import lease
+from quorum._core.effects import Answer, Refusal
+from quorum._core.events import ReadRequested, Tag
+from quorum._core.majority import reached, won
+from quorum._core.messages import Index, NodeId, ReadIndex, ReadIndexReply, ServerId
+from quorum._core.state import Asked, Read, State
+
+
+def on_read_requested(state: State, event: ReadRequested) -> None:
+    """Start a read for a local caller."""
+    confirmed_at, index = state.fresh
+    within_reach = index <= state.commit or state.leader is not None
+    if within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
+        # This caller accepts a state that is `max_age` old, and an earlier read was confirmed
+        # within that time. So the index of the earlier read is good enough.
+        state.waiting_reads.append((index, (event.tag,)))
+        answer(state)
+    elif state.leader is None:
+        state.refuse(event.tag, Refusal.NOT_LEADER)
+    elif event.lease and state.now < lease.lease_end(state):
+        state.waiting_reads.append((state.commit, (event.tag,)))
+        answer(state)
+    elif state.is_leader:
+        begin(state, event.tag)
+    else:
+        _ask(state, state.leader, event)
+
+
+def begin(state: State, asker: Tag | tuple[NodeId, int], lease_for: ServerId | None = None) -> None:
+    """Do steps 1 and 2 on the leader. The next round does step 3."""
+    if state.commit < state.term_start:
+        state.early_reads.append(asker)
+        return
+    round_ = state.round + 1
+    if isinstance(asker, tuple):
+        peer, context = asker
+        state.reads.append(Read(state.commit, round_, state.now, (), peer, context, lease_for))
+        state.note_awaited(peer, state.commit)
+        return
+    newest = state.reads[-1] if state.reads else None
+    if newest is not None and newest.round == round_ and newest.asker is None:
+        newest.tags = (*newest.tags, asker)
+    else:
+        state.reads.append(Read(state.commit, round_, state.now, (asker,)))
+
+
+def _ask(state: State, leader: NodeId, read: ReadRequested) -> None:
+    """Request a read index from the leader. All reads of one step share the request."""
+    tag, wants_lease = read.tag, read.lease and state.log.members.read_lease > 0
+    newest = state.asked.get(state.context)
+    if (
+        newest is not None
+        and state.mail
+        and state.mail[-1][0].message == ReadIndex(state.term, state.context, wants_lease)
+    ):
+        newest.tags = (*newest.tags, tag)
+        return
+    context, deadline = state.new_context(), state.now + state.config.election_timeout
+    state.asked[context] = Asked((tag,), state.now, deadline)
+    state.send(leader, ReadIndex(state.term, context, wants_lease))
+
+
+def on_read_index(state: State, sender: NodeId, message: ReadIndex, server_id: ServerId) -> None:
+    """Handle a follower's request for a read index. The request is of our own term."""
+    lease_for = server_id if message.wants_lease else None
+    if not state.is_leader:
+        state.send(sender, ReadIndexReply(state.term, message.context, None))
+    elif state.commit >= state.term_start and request_proves_term(state, sender, server_id):
+        _reply(state, sender, message.context, state.commit, lease_for)
+        state.note_awaited(sender, state.commit)  # no round will tell the follower of this commit
+    else:
+        begin(state, (sender, message.context), lease_for)
+
+
+def _reply(
+    state: State, to: NodeId, context: int, index: Index, lease_for: ServerId | None
+) -> None:
+    """Send a follower the index of its confirmed read, and a lease if it wants and may have one."""
+    length = 0.0 if lease_for is None else lease.grant(state, to, lease_for)
+    state.send(to, ReadIndexReply(state.term, context, index, length))
+
+
+def request_proves_term(state: State, sender: NodeId, server_id: ServerId) -> bool:
+    """Return whether a follower's `ReadIndex` of our term makes the round of step 3 unnecessary.
+
+    The round exists to show that no leader of a newer term was elected before the read began. It
+    shows that by finding a majority whose servers were each still in our term at some moment after
+    the read began. Terms never fall, so none of them had voted in a newer term by then.
+
+    The request already names two such servers. The follower was in our term when it sent the
+    request, which was after the read began. This leader is in that term now, which is later still.
+    If these two are a majority, a round could add nothing. Our commit index then includes every
+    write that was acknowledged before the read began, provided that step 1 is done.
+
+    - **Joint configurations.** The two must be a majority of the old voters and of the new ones.
+      The newest configuration in our log decides, as it does for a round. The first leader after us
+      has all entries that we commit, so it was elected under that configuration or under the one
+      before, and the majorities of these two overlap.
+    - **Learners** are not counted, because a leader can be elected without them. Neither is this
+      leader while it is being removed, nor a voter that has lost its disk, and with it the memory
+      of its vote (`identity`, rule 2).
+    - **Transfers** of leadership need no exception. The successor needs the votes of a majority,
+      like any other candidate, and this argument uses no clock.
+    - **Delayed and duplicated requests** prove less about the present, but enough for their own
+      reads. A follower never adds a read to a request that it has sent, and never reuses a request
+      ID, so a reply reaches only reads that began before the request left. For the same reason the
+      request confirms no other read, and does not count for CheckQuorum.
+    - **Requests of an older term** never come here: `Raft` refuses them.
+    """
+    peer = state.peers.get(sender)
+    counts = peer is not None and peer.counts and peer.server_id == server_id
+    return won(state.log.members, {state.id: True, sender: counts})
+
+
+def on_read_index_reply(state: State, reply: ReadIndexReply) -> None:
+    """Handle the leader's reply with the read index."""
+    asked = state.asked.pop(reply.context, None)
+    if asked is None:
+        return
+    if reply.index is None:
+        for tag in asked.tags:
+            state.refuse(tag, Refusal.NOT_LEADER)
+    else:
+        state.fresh = max(state.fresh, (asked.begun, reply.index))
+        lease.take(state, asked.begun, reply.lease)
+        state.waiting_reads.append((reply.index, asked.tags))
+        answer(state)
+
+
+def start_early_reads(state: State) -> None:
+    """Start the reads that waited for the first commit of this term (step 1)."""
+    if state.commit >= state.term_start:
+        early, state.early_reads = state.early_reads, []
+        for asker in early:
+            begin(state, asker)
+
+
+def confirm(state: State) -> None:
+    """Step 3, on the leader: release the reads whose round a majority has answered."""
+    confirmed = confirmed_round(state)
+    while state.reads and state.reads[0].round <= confirmed:
+        read = state.reads.popleft()
+        if (read.begun, read.index) > state.fresh:
+            state.fresh = read.begun, read.index
+        if state.log.members.read_lease:
+            lease.take(state, read.begun, lease.grantable_length(state))
+        if read.asker is None:
+            state.waiting_reads.append((read.index, read.tags))
+        else:
+            _reply(state, read.asker, read.context, read.index, read.lease_for)
+    answer(state)
+
+
+def confirmed_round(state: State) -> int:
+    """Return the newest round that a majority has answered; -1: none. The leader counts itself."""
+    acked = {state.id: state.round}
+    for name, peer in state.peers.items():
+        if peer.counts:
+            acked[name] = peer.acked
+    return reached(state.log.members, acked, -1)
+
+
+def answer(state: State) -> None:
+    """Step 4: answer the reads whose index has been applied."""
+    waiting = state.waiting_reads
+    if not waiting:
+        return
+    for _ in range(len(waiting)):
+        index, tags = waiting.popleft()
+        if index <= state.applied:
+            for tag in tags:
+                state.out.append(Answer(tag, index))
+        else:
+            waiting.append((index, tags))
+
+
+def refuse_all(state: State) -> None:
+    """Refuse all unconfirmed reads after stepping down, because they could be stale."""
+    for read in state.reads:
+        if read.asker is not None:
+            state.send(read.asker, ReadIndexReply(state.term, read.context, None))
+        for tag in read.tags:
+            state.refuse(tag, Refusal.NOT_LEADER)
+    for asker in state.early_reads:
+        if isinstance(asker, tuple):
+            state.send(asker[0], ReadIndexReply(state.term, asker[1], None))
+        else:
+            state.refuse(asker, Refusal.NOT_LEADER)
+    state.reads.clear()
+    state.early_reads.clear()
+
+
+def forget_asked(state: State) -> None:
+    """Refuse the reads that wait for a former leader, whose replies may never arrive.
+
+    A read that has its index already is refused too, unless this server knows that the index is
+    committed. Without a leader, the entries up to that index may never arrive.
+    """
+    for asked in state.asked.values():
+        for tag in asked.tags:
+            state.refuse(tag, Refusal.NOT_LEADER)
+    state.asked.clear()
+    late = [read for read in state.waiting_reads if read[0] > state.commit]
+    if late:
+        near = (read for read in state.waiting_reads if read[0] <= state.commit)
+        state.waiting_reads = deque(near)
+        for _, tags in late:
+            for tag in tags:
+                state.refuse(tag, Refusal.NOT_LEADER)
+
+
+def expire_asked(state: State) -> None:
+    """Refuse reads whose ReadIndex request has timed out."""
+    late = [context for context, asked in state.asked.items() if asked.deadline <= state.now]
+    for context in late:
+        for tag in state.asked.pop(context).tags:
+            state.refuse(tag, Refusal.NOT_LEADER)

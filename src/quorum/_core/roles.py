@@ -1,0 +1,139 @@
+"""The transitions between follower, candidate and leader (Figure 4).
+
+    follower --times out--> candidate --majority--> leader --higher term, no quorum--> follower
+
+`election`, `replication` and `snapshots` decide when a transition happens. This module updates the
+state for it.
+"""
+
+from __future__ import annotations
+
+from quorum._core import forwarding, lease, membership, reads
+from quorum._core.effects import Refusal, Role
+from quorum._core.extensions import clock
+from quorum._core.extensions.thrift import Thrift
+from quorum._core.majority import reached
+from quorum._core.messages import Kind, NodeId, ServerId, Term
+from quorum._core.state import State
+
+ANSWER_TIMEOUTS_MAX = 60
+"""Election timeouts for which a follower waits for an answer behind large messages."""
+
+
+def become_follower(state: State, term: Term, leader: NodeId | None, because: str) -> None:
+    """Convert to follower (§5.1); `leader` is None if it is unknown."""
+    assert term >= state.term, "terms never go back"
+    if state.is_leader:
+        clock.learn(state, state.term, state.stamp())
+    if term > state.term:
+        state.term = term
+        state.vote = None  # only a new term allows a new vote
+        state.hard_changed = True
+    if state.is_leader:
+        _step_down(state)
+    if leader != state.leader:
+        reads.forget_asked(state)
+        forwarding.give_up(state)
+    state.role, state.is_leader = Role.FOLLOWER, False
+    state.leader = leader
+    state.pre_voting = False
+    state.votes = {}
+    state.because = because
+
+
+def _step_down(state: State) -> None:
+    """Clear the leader's state, and answer its pending requests."""
+    state.leader = None
+    reads.refuse_all(state)
+    state.founding = False
+    state.peers = {}
+    state.holders = {}
+    state.thrift = Thrift()
+    state.seen_forwards.clear()
+    state.forgotten_forwards.clear()
+    state.beat = False
+    state.heartbeat_deadline = state.commit_notice = float("inf")
+    state.uncommitted_bytes = 0
+    state.restart_election_timer()
+
+
+def become_leader(state: State) -> None:
+    """Become leader: append a no-op entry (§8) and send it to all peers.
+
+    The first leader of a cluster begins its term with the configuration instead (`identity.found`).
+    """
+    assert state.gate.hard <= state.gate.persisted, "a leader's own vote is durable"
+    state.role, state.is_leader = Role.LEADER, True
+    state.founding = bool(state.identity.server_id) and not state.log.is_founded
+    state.leader = None if state.founding else state.id  # no requests before the bootstrap
+    state.because = "elected"
+    state.votes = {}
+    state.term_start = state.log.last_index + 1
+    lease.await_older_leases(state)
+    clock.start(state)
+    state.uncommitted_bytes = state.log.size(
+        max(state.commit + 1, state.log.first), state.log.last_index + 1
+    )
+    state.round += 1
+    state.peers = {}
+    membership.adjust_peers(state)
+    if not state.founding:
+        state.append(Kind.NOOP, (b"",))
+    state.beat = True
+
+
+def on_part_received(state: State, name: NodeId, server_id: ServerId) -> None:
+    """Count the arrival of a part of a large message as contact with its peer.
+
+    Heartbeats and answers queue behind a large message, so their absence does not mean that the
+    peer has failed. Such contact confirms no round, so neither reads nor leases rely on it. A
+    follower also extends the deadlines of its requests to the leader, but not for ever, because the
+    answers may have been lost.
+
+    Contact belongs to a disk, not to a name (`identity`, rule 2). If a replacement kept the lost
+    disk alive, a leader would never switch to the new one, and a follower would never campaign.
+    """
+    if state.is_leader:
+        peer = state.peers.get(name)
+        if peer is not None and peer.server_id in ("", server_id):
+            peer.contact = state.now
+    elif name == state.leader and server_id == state.leader_server_id:
+        state.heard = state.now
+        state.restart_election_timer()
+        timeout = state.config.election_timeout
+        for asked in (*state.asked.values(), *state.forwarded.values()):
+            latest = asked.begun + ANSWER_TIMEOUTS_MAX * timeout
+            asked.deadline = max(asked.deadline, min(state.now + timeout, latest))
+
+
+def quorum_contact(state: State) -> float:
+    """Return the latest time at which a majority was in contact with this leader."""
+    contacts = {name: peer.contact for name, peer in state.peers.items() if peer.counts}
+    contacts[state.id] = state.now
+    return reached(state.log.members, contacts, float("-inf"))
+
+
+def withdraw(state: State) -> None:
+    """Neither lead nor follow while the disk is stalled, so that all requests are refused.
+
+    This server also ignores messages meanwhile. To the other servers it looks as if it had crashed,
+    which Raft tolerates.
+    """
+    if state.is_leader or state.leader is not None:
+        because = f"a write is under way for over {state.config.disk_grace} s"
+        state.warn("disk_stalled", f"refuses requests until its disk answers: {because}")
+        become_follower(state, state.term, None, because)
+    while state.waiting_reads:
+        for tag in state.waiting_reads.popleft()[1]:
+            state.refuse(tag, Refusal.STALLED)
+
+
+def check_quorum(state: State) -> None:
+    """Step down if no majority answers (thesis 6.2)."""
+    if state.now - quorum_contact(state) < state.config.election_timeout:
+        state.leader = None if state.founding else state.id
+    elif state.config.tuning.check_quorum:
+        become_follower(state, state.term, None, "no contact with a majority")
+    else:  # stay leader, but refuse requests so that callers do not wait for ever
+        state.leader, state.because = None, "no contact with a majority"
+        reads.refuse_all(state)

@@ -1,0 +1,175 @@
+"""Log compaction and InstallSnapshot (§7). The core handles the marks; drivers move the data.
+
+A server takes a snapshot when it has applied enough bytes since the last one, or when its driver
+asks for one, for example because replaying the log would take long. When the snapshot is durable,
+the core drops the log before it, except for a tail for followers that are a little behind.
+
+A snapshot of the leader is complete and durable on this server's disk before the core
+learns of it. It replaces the log and the state of the machine, unless this server has all of these
+entries already.
+"""
+
+from __future__ import annotations
+
+from quorum._config import catch_up_bytes_max
+from quorum._core.effects import Restore, Snapshot, Trim
+from quorum._core.events import SnapshotArrived, SnapshotSent
+from quorum._core.extensions import readiness, repair
+from quorum._core.extensions.backlog import ENTRY_BYTES
+from quorum._core.messages import Index, InstallSnapshot, Members, NodeId, SnapshotMark
+from quorum._core.progress import Mode
+from quorum._core.replication import follow
+from quorum._core.state import State
+
+CATCH_UP_TIMEOUTS = 60
+"""Election timeouts for which entries are kept for a silent follower: it may be busy restoring."""
+
+
+def take_if_due(state: State) -> None:
+    """Order a snapshot when the log since the last one is large enough, or on request."""
+    if state.snapshotting or state.applying == 0 or state.needs_state:
+        return
+    is_due = _is_large(state) or _is_long(state)
+    # On request the same state is saved again: its file may be damaged.
+    if state.snapshot_requested or (is_due and state.applying > state.log.mark.index):
+        state.snapshotting, state.snapshot_requested = True, False
+        state.unsnapshotted_bytes = 0
+        state.out.append(Snapshot(state.log.mark_at(state.applying)))
+
+
+def _is_long(state: State) -> bool:
+    """Return whether `Tuning.snapshot_entries`, which tests set, calls for a snapshot.
+
+    Each server has its own index within the interval, so that the servers take turns.
+    """
+    interval = state.config.tuning.snapshot_entries
+    if interval is None:
+        return False
+    turn = _share(state, interval)
+    return (state.applying - turn) // interval > (state.log.mark.index - turn) // interval
+
+
+def _is_large(state: State) -> bool:
+    """Return whether enough bytes were applied since the last snapshot to take another one.
+
+    Each server has its own threshold, so that the servers are not all busy at the same time.
+    """
+    entries = state.applying - state.log.mark.index
+    left = state.config.snapshot_bytes - state.unsnapshotted_bytes - ENTRY_BYTES * entries
+    spread = state.config.snapshot_bytes // 2
+    return left <= spread and left <= _share(state, spread)
+
+
+def _share(state: State, whole: int) -> int:
+    """Return this server's place when all servers are spread evenly from 0 to `whole`."""
+    members = state.log.members
+    return whole * turn_of(state.id, members) // max(1, len(members.everyone))
+
+
+def turn_of(server: NodeId, members: Members) -> int:
+    """Return the number of servers that take their snapshots before this one."""
+    return members.everyone.index(server) if server in members.everyone else 0
+
+
+def entries_needed(state: State, stop: Index, tail: int) -> int:
+    """Return how many entries before `stop` to keep: the tail, or more for a follower.
+
+    A follower that receives a snapshot needs all entries after it. If those entries were dropped
+    meanwhile, the follower would need the next snapshot too, and under load it would never catch
+    up. A follower that `thrift` has deferred needs the entries that were held back.
+    """
+    log, config, keep = state.log, state.config, tail
+    since = state.now - CATCH_UP_TIMEOUTS * config.election_timeout
+    for name, peer in state.peers.items():
+        if peer.mode is Mode.REPLICATE and peer.match + 1 >= stop - tail:
+            peer.snapshot = 0
+        start = max(peer.snapshot, peer.match) + 1
+        will_need = peer.snapshot or name not in state.recipients
+        if will_need and peer.contact > since and log.first <= start < stop:
+            size = log.size(start, stop) + ENTRY_BYTES * (stop - start)
+            if size <= catch_up_bytes_max(config):
+                keep = max(keep, stop - start)
+            elif peer.snapshot:
+                text = (
+                    "drops entries that a follower needs after its snapshot, so it needs another "
+                    "one: raise snapshot_bytes above 256 MiB, or snapshot_rate"
+                )
+                state.warn("catch_up_failed", text)
+    return keep
+
+
+def on_compacted(state: State, mark: SnapshotMark, *, keep_tail: bool) -> None:
+    """Our snapshot is durable: "discard the log up through lastIncludedIndex", but for a tail."""
+    state.snapshotting = False
+    log, config = state.log, state.config
+    if not keep_tail and mark.index >= log.mark.index:
+        log.compact(mark, 0)
+        state.out.append(Trim(mark, log.first, log.base_term))
+    elif mark.index > log.mark.index:  # else a newer snapshot of the leader was installed meanwhile
+        stop = mark.index + 1
+        keep = min(config.tail_entries, stop - log.first)
+        while log.size(stop - keep, stop) > config.snapshot_bytes:
+            keep //= 2
+        log.compact(mark, entries_needed(state, stop, keep))
+        state.out.append(Trim(mark, log.first, log.base_term))
+    take_if_due(state)
+
+
+def on_not_compacted(state: State, mark: SnapshotMark) -> None:
+    """Our snapshot was not saved: nothing has changed, and the next one is due at once."""
+    state.snapshotting = False
+    if mark.index > state.log.mark.index:
+        state.unsnapshotted_bytes += state.config.snapshot_bytes
+    if state.snapshot_requested:
+        take_if_due(state)
+
+
+def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) -> None:
+    """Treat the start of a snapshot transfer as a heartbeat."""
+    follow(state, sender)
+    if message.mark.index > state.commit:
+        readiness.fall_behind(state)
+    match = min(state.commit, state.gate.durable)
+    state.acknowledge(sender, state.reply(message.round, match), durable=False)
+
+
+def on_snapshot_arrived(state: State, event: SnapshotArrived) -> None:
+    """Figure 13's receiver, steps 5 to 8, for a snapshot that is already on our disk."""
+    mark = event.mark
+    if event.term < state.term:
+        return
+    follow(state, event.sender)
+    if mark.index > state.commit:
+        is_same_cluster = mark.members.cluster_id == state.log.members.cluster_id
+        if is_same_cluster and state.log.term_at(mark.index) == mark.term:
+            # "If existing log entry has same index and term as snapshot's last included entry,
+            # retain log entries following it". The entries before it match too, so they stay.
+            state.commit = mark.index
+        else:
+            _install(state, mark)
+    if state.needs_state:
+        repair.adopt(state, mark)
+    reply = state.reply(event.round, state.commit)
+    state.acknowledge(event.sender, reply, durable=state.commit > state.gate.durable)
+
+
+def _install(state: State, mark: SnapshotMark) -> None:
+    """Discard the entire log, and reset the state machine using the snapshot's contents."""
+    state.log.reset(mark)
+    state.gate.truncated(1)  # nothing of the old log counts any more
+    state.commit = state.applying = mark.index
+    state.run, state.unsaved = None, None
+    state.unsnapshotted_bytes = 0
+    state.reset = mark
+    repair.note_replaced(state, mark)
+    state.out.append(Restore(mark))
+
+
+def on_snapshot_sent(state: State, event: SnapshotSent) -> None:
+    """Resume replication to a follower after its snapshot transfer has ended."""
+    state.sending.pop(event.to, None)
+    peer = state.peers.get(event.to)
+    if peer is not None and peer.mode is Mode.SNAPSHOT:
+        peer.probe(event.mark.index + 1 if event.ok else peer.match + 1)
+        peer.stale_round = state.round
+        peer.paused = not event.ok  # after a failure the next heartbeat is soon enough

@@ -1,0 +1,522 @@
+"""Client sessions: a state machine wrapper that applies commands exactly once (thesis 6.3).
+
+Raft alone applies a command at least once. If a leader crashes after it has committed a command,
+but before it has answered, the client can only send the command again. "The solution is for clients
+to assign unique serial numbers to every command. Then, the state machine tracks the latest serial
+number processed for each client, along with the associated response" (§8).
+
+**A session** is a row in a table that is itself replicated state: only committed entries change it,
+in the order of the log, and it is part of the snapshot. The ID of a session is a random number,
+which comes with the request that opens it. The row holds the results of the session's commands by
+sequence number. If a number has no result yet, the command is new, and is applied. If it has one,
+the command is a repetition: the result is returned again, and nothing is applied.
+
+**The window.** A client may have several commands under way, and they may be appended in any order.
+With each it sends `below`, the lowest number whose result it still lacks. Earlier results are
+discarded, and a late duplicate of such a command is refused. Sequence numbers must stay within
+`window_max` of `below`.
+
+**Expiry.** A session ends on request, or when it has been inactive for longer than its TTL in
+cluster time (see `Entries.stamps`). If the table is full, opening a session evicts the least
+recently active one. All replicas see the same timestamps, so they end the same sessions at the same
+entry. A command of an ended session is always refused, because it could be a duplicate.
+
+**Memory.** All large results together may take `CACHE_BYTES_MAX`. A result that does not fit still
+reaches its caller, but a repetition of its command gets a `WithoutResult`.
+
+**Runs.** Consecutive new commands go to the wrapped machine in one call. Any other entry, such as a
+duplicate or a keepalive, ends the run. A command without a session header passes through unchanged.
+A command costs about 2 µs in a session, and 0.05 µs without.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from heapq import heapify, heappop, heappush, heapreplace
+from itertools import chain
+from typing import Any, Final, TypeAlias
+
+from attrs import define, field
+
+from quorum._core.messages import Entries, Index
+from quorum._machine import session_snapshot as session_image
+from quorum._machine.result_codec import decode, encode
+from quorum._machine.session_requests import (
+    HEADER_BYTES,
+    MAGIC,
+    UINT_MAX,
+    Request,
+    parse,
+    parse_ttl,
+)
+from quorum._machine.session_snapshot import Image, Limits, Row
+from quorum._machine.state_machine import (
+    Failed,
+    Results,
+    SessionEnded,
+    SnapshotData,
+    StateMachine,
+    WithoutResult,
+    check_usable,
+)
+from quorum.errors import ConfigError
+
+EXPIRED: Final = SessionEnded("this session has ended, or never existed: open another session")
+"""The result of a command whose session is not in the table."""
+
+FORGOTTEN: Final = Failed(
+    "the client has said that it has the result of this command, so it is not applied again"
+)
+"""The result of a command below the window."""
+
+RESULT_BYTES_MIN: Final = 1024
+"""The space needed for the placeholder of a result that cannot be cached."""
+
+CACHE_BYTES_MAX: Final = 64 << 20
+"""The limit for all large results together.
+
+All replicas must store the same, so never change it.
+"""
+
+SMALL_RESULT_BYTES: Final = 128
+"""Results up to this size are always stored, since a placeholder would be no smaller."""
+
+_NOT_CACHED: Final = WithoutResult("there was no room to keep the result: read the state")
+
+
+@define(eq=False)
+class _ResultSlot:
+    """The cached, encoded result of a command; empty until the command is applied."""
+
+    data: bytes = b""
+    dropped: Sequence[_ResultSlot] = ()
+    """The slots that were dropped between the previous command and this one.
+
+    Their bytes are released when this command is applied; see `Sessions._dropped`.
+    """
+
+    @property
+    def charge(self) -> int:
+        """The bytes that count towards `CACHE_BYTES_MAX`."""
+        return len(self.data) if len(self.data) > SMALL_RESULT_BYTES else 0
+
+    def recall(self) -> Any:
+        return decode(self.data)
+
+
+@define(eq=False)
+class _Session:
+    """The state of one client session."""
+
+    ttl_ms: int
+    heard: int
+    """The cluster time of its last request."""
+    below: int = 1
+    """The client has all results before this number."""
+    results: dict[int, _ResultSlot] = field(factory=dict)
+
+    @property
+    def deadline(self) -> int:
+        """The session ends as soon as the cluster clock is past this."""
+        return self.heard + self.ttl_ms
+
+    def copy(self) -> _Session:
+        """Return a copy. It shares the results, which do not change once they are applied."""
+        return _Session(self.ttl_ms, self.heard, self.below, self.results.copy())
+
+    def row(self, key: int) -> Row:
+        """Return the session as it is saved."""
+        results = sorted((number, kept.data) for number, kept in self.results.items())
+        return Row(key, self.ttl_ms, self.heard, self.below, tuple(results))
+
+    def acknowledge(self, below: int) -> list[_ResultSlot]:
+        """Forget the results of all numbers before this, and return them."""
+        self.below = below
+        return [self.results.pop(each) for each in [each for each in self.results if each < below]]
+
+
+@define(eq=False)
+class _Run:
+    """Consecutive unwrapped commands that wait to be applied."""
+
+    payloads: list[bytes] = field(factory=list)
+    keep: list[_ResultSlot | None] = field(factory=list)
+    """The cache slot for each result; None for a command without a session."""
+
+
+_DirectReply: TypeAlias = Callable[[], Any]
+"""Produces a result without the state machine. It is called after earlier commands are applied."""
+
+
+class Sessions(StateMachine):
+    """A `StateMachine` around `machine` in which sessions have their commands applied once.
+
+    The limits decide what is remembered and what is refused, so they are part of the replicated
+    state: the same on every server, for the life of the cluster. A snapshot with other limits is
+    refused. At most `CACHE_BYTES_MAX` of large results are remembered, and `window_max` small ones
+    for each session; acknowledgements from clients keep the usual size far lower.
+
+    A result of a command in a session must be a plain value: None, bool, int, float, str, bytes,
+    `Failed`, or a list, tuple or dict of them. Any other result, and any that is too large, is
+    replaced by a `WithoutResult`, the same on every replica. A `Failed` that is too large keeps the
+    beginning of its reason.
+
+    `len(sessions)` is the number of open sessions.
+    """
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        *,
+        sessions_max: int = 10_000,
+        window_max: int = 64,
+        ttl_ms: int = 600_000,
+        result_bytes_max: int = 65_536,
+    ) -> None:
+        """Wrap a machine.
+
+        Args:
+            machine: a state machine in its initial state; it receives the unwrapped commands.
+            sessions_max: the limit on open sessions; one more evicts the least recently active.
+            window_max: the range of unacknowledged sequence numbers per session.
+            ttl_ms: the maximum TTL, in milliseconds of cluster time; a client may ask for less. It
+                should exceed the longest expected outage of the leader or of a client's network.
+            result_bytes_max: the size limit of one cached result.
+
+        Raises:
+            ConfigError: a limit or the state machine is invalid.
+
+        """
+        least = {"result_bytes_max": RESULT_BYTES_MIN}
+        self._limits = Limits(sessions_max, window_max, ttl_ms, result_bytes_max)
+        for name, value in self._limits.named().items():
+            if not least.get(name, 1) <= value <= UINT_MAX:
+                raise ConfigError(f"{name} is {value}, must be at least {least.get(name, 1)}")
+        check_usable(machine)
+        self.machine = machine
+        """The wrapped state machine, for reading."""
+        self.version = machine.version
+        self.release = machine.release
+        self.in_thread = machine.in_thread
+        self._clock = 0
+        """The highest stamp seen, in milliseconds."""
+        self._sessions: OrderedDict[int, _Session] = OrderedDict()
+        """Sessions by ID, least recently active first."""
+        self._deadlines: list[tuple[int, int]] = []
+        """A heap of (time, session ID). A session expires at that time or later."""
+        self._cached_bytes = 0
+        self._dropped: list[_ResultSlot] = []
+        """Slots that have left the table, but whose bytes still count towards `CACHE_BYTES_MAX`.
+
+        The envelopes of a run are all handled before its commands are applied, and replicas split
+        the log into different runs. Releasing the bytes at once would make the free room depend on
+        that split. So they are released in the order of the log.
+        """
+
+    @staticmethod
+    def is_request(payload: bytes) -> bool:
+        """Return whether a session has proposed this payload of an entry."""
+        return payload.startswith(MAGIC)
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    # The state machine.
+
+    def upgrade(self, version: int) -> None:
+        """See `StateMachine.upgrade`."""
+        self.machine.upgrade(version)
+
+    def rehearsal(self, version: int) -> Callable[[], None] | None:
+        """See `StateMachine.rehearsal`."""
+        return self.machine.rehearsal(version)
+
+    def migrate(self, version: int) -> None:
+        """See `StateMachine.migrate`."""
+        self.machine.migrate(version)
+
+    def after_recovery(self, index: Index, stamp: int) -> None:
+        """End all sessions, because their newest results may be lost, and tell the machine."""
+        self._sessions.clear()
+        self._deadlines.clear()
+        self._cached_bytes = 0
+        self.machine.after_recovery(index, stamp)
+
+    def state_digest(self) -> SnapshotData:
+        """See `StateMachine.state_digest`."""
+        return self.machine.state_digest()
+
+    @property
+    def has_digest(self) -> bool:
+        """See `StateMachine.has_digest`."""
+        return self.machine.has_digest
+
+    @property
+    def digest_format(self) -> bytes:
+        """See `StateMachine.digest_format`."""
+        return self.machine.digest_format
+
+    def is_large(self) -> bool:
+        """See `StateMachine.is_large`."""
+        return self.machine.is_large()
+
+    def quick_copy(self) -> Sessions | None:
+        """See `StateMachine.quick_copy`."""
+        if (inside := self.machine.quick_copy()) is None:
+            return None
+        other = copy(self)
+        other.machine = inside
+        other._sessions = OrderedDict((key, each.copy()) for key, each in self._sessions.items())  # noqa: SLF001 - of this class
+        return other
+
+    def is_loading(self) -> bool:
+        """See `StateMachine.is_loading`."""
+        return self.machine.is_loading()
+
+    def apply(self, entries: Entries) -> Sequence[Any]:
+        """Apply a run of commands, skipping duplicates; return a result for each."""
+        results: Sequence[Any]
+        # A quick test: if all payloads sort before `MAGIC`, none can start with it.
+        if max(entries.payloads, default=b"") >= MAGIC:
+            results = self._apply(entries)
+        else:
+            results = self.machine.apply(entries)
+        if entries.stamps:
+            self._advance(entries.stamps[-1])
+        self._release(self._dropped)
+        self._dropped = []
+        return results
+
+    def snapshot(self) -> SnapshotData:
+        """Return a canonical snapshot of sessions and machine, in chunks if the machine's is."""
+        rows = [session.row(key) for key, session in self._sessions.items()]
+        table = session_image.pack(Image(self._limits, self._clock, tuple(rows)))
+        inside = self.machine.snapshot()
+        return table + inside if isinstance(inside, bytes) else chain((table,), inside)
+
+    def restore(self, snapshot: bytes) -> None:
+        """Restore the sessions and the machine of a snapshot.
+
+        Raises:
+            ValueError: it is damaged, not of a machine with sessions, or made under other limits;
+                nothing was restored.
+
+        """
+        image, rest = self._unpack(snapshot)
+        self.machine.restore(rest)
+        self._put_in_place(image)
+
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """See `StateMachine.restore_chunks`, and `restore` for what it may raise."""
+        image, rest = self._unpack(session_image.take_table(chunks))
+        put_inside = self.machine.restore_chunks(chain((rest,), chunks))
+
+        def put_in_place() -> None:
+            put_inside()
+            self._put_in_place(image)
+
+        return put_in_place
+
+    def _unpack(self, snapshot: bytes) -> tuple[Image, bytes]:
+        image, rest = session_image.unpack(snapshot)
+        if image.limits != self._limits:
+            raise ValueError(
+                f"this snapshot was made with {image.limits.named()}, this machine with "
+                f"{self._limits.named()}: every replica needs the limits that the cluster began "
+                f"with"
+            )
+        return image, rest
+
+    def _put_in_place(self, image: Image) -> None:
+        self._clock = image.clock
+        self._sessions.clear()
+        for row in image.rows:
+            results = {number: _ResultSlot(data) for number, data in row.results}
+            self._sessions[row.id] = _Session(row.ttl_ms, row.heard, row.below, results)
+        slots = (slot for session in self._sessions.values() for slot in session.results.values())
+        self._cached_bytes = sum(slot.charge for slot in slots)
+        self._list_deadlines()
+
+    # Runs of commands.
+
+    def _apply(self, entries: Entries) -> list[Any]:
+        results: list[Any] = []
+        run = _Run()
+        for position, payload in enumerate(entries.payloads):
+            if not payload.startswith(MAGIC):
+                run.payloads.append(payload)
+                run.keep.append(None)
+                continue
+            self._advance(entries.stamps[position])
+            decision = self._receive(entries.first + position, payload)
+            if isinstance(decision, _ResultSlot):
+                run.payloads.append(payload[HEADER_BYTES:])
+                run.keep.append(decision)
+            else:
+                self._flush(entries, run, results)
+                results.append(decision())
+        self._flush(entries, run, results)
+        return results
+
+    def _flush(self, entries: Entries, run: _Run, results: list[Any]) -> None:
+        """Apply the pending run of commands, and record their results."""
+        if not run.payloads:
+            return
+        start, stop = len(results), len(results) + len(run.payloads)
+        answers = self.machine.apply(
+            Entries(
+                entries.first + start,
+                entries.terms[start:stop],
+                entries.stamps[start:stop],
+                entries.kinds[start:stop],
+                tuple(run.payloads),
+            )
+        )
+        if len(answers) != len(run.payloads):
+            raise ValueError(f"{len(answers)} results for {len(run.payloads)} commands")
+        for kept, answer in zip(run.keep, answers, strict=True):
+            results.append(answer if kept is None else self._remember(kept, answer))
+        run.payloads.clear()
+        run.keep.clear()
+
+    def _remember(self, kept: _ResultSlot, answer: Any) -> Any:
+        if kept.dropped:
+            self._release(kept.dropped)
+            kept.dropped = ()
+        if type(answer) is Results:
+            answer, kept.data = self._encode_each(answer)
+        else:
+            answer, kept.data = self._encode(answer)
+            if self._cached_bytes and kept.charge > max(0, CACHE_BYTES_MAX - self._cached_bytes):
+                kept.data = encode(_NOT_CACHED, bytes_max=SMALL_RESULT_BYTES)
+        if len(kept.data) > SMALL_RESULT_BYTES:
+            self._cached_bytes += kept.charge
+        return answer
+
+    def _encode(self, answer: Any) -> tuple[Any, bytes]:
+        """Return a result, or its placeholder if it is not allowed, and the encoding of that."""
+        try:
+            return answer, encode(answer, bytes_max=self._limits.result_bytes_max)
+        except ValueError as error:
+            answer = _replacement(answer, error)
+            return answer, encode(answer, bytes_max=self._limits.result_bytes_max)
+
+    def _encode_each(self, answers: Results) -> tuple[Results, bytes]:
+        """Like `_encode`, for a batch. Large results are cached only while there is room."""
+        room = CACHE_BYTES_MAX - self._cached_bytes
+        with suppress(ValueError):
+            return answers, encode(answers, bytes_max=min(room, self._limits.result_bytes_max))
+        allowed, cached = Results(), Results()
+        for answer, data in map(self._encode, answers):
+            has_room = len(data) <= max(room, SMALL_RESULT_BYTES)
+            room -= len(data) if has_room else 0
+            allowed.append(answer)
+            cached.append(answer if has_room else _NOT_CACHED)
+        return allowed, encode(cached, bytes_max=UINT_MAX)
+
+    def _release(self, slots: Sequence[_ResultSlot]) -> None:
+        if self._cached_bytes:
+            self._cached_bytes -= sum(slot.charge for slot in slots)
+
+    def _end(self, key: int) -> None:
+        """Remove a session, if it exists."""
+        session = self._sessions.pop(key, None)
+        if session is not None:
+            self._dropped += session.results.values()
+
+    # One request.
+
+    def _receive(self, index: Index, envelope: bytes) -> _ResultSlot | _DirectReply:
+        """Handle an envelope; return a cache slot for a new command, or else a direct answer."""
+        try:
+            request, key, sequence, below = parse(envelope)
+        except ValueError as error:
+            return partial(Failed, f"this envelope is invalid: {error}")
+        if request is Request.OPEN:
+            # A log of 0.5 may have requests without an ID, whose commands name the entry's index.
+            return self._open(key or index, parse_ttl(envelope))
+        if request is Request.CLOSE:
+            self._end(key)
+            return _nothing
+        session = self._sessions.get(key)
+        if session is None:
+            return _expired
+        session.heard = self._clock
+        self._sessions.move_to_end(key)
+        if below > session.below:
+            self._dropped += session.acknowledge(below)
+        if request is Request.KEEP_ALIVE:
+            return _nothing
+        return self._command(session, sequence)
+
+    def _command(self, session: _Session, sequence: int) -> _ResultSlot | _DirectReply:
+        if sequence < session.below:
+            return _forgotten
+        # "If it receives a command whose serial number has already been executed, it responds
+        # immediately without re-executing the request" (§8).
+        kept = session.results.get(sequence)
+        if kept is not None:
+            return kept.recall
+        window = self._limits.window_max
+        if sequence - session.below >= window:
+            reason = f"command {sequence} is outside the window of {window} from {session.below}"
+            return partial(Failed, f"{reason}: wait for earlier results")
+        kept = session.results[sequence] = _ResultSlot()
+        if self._dropped:
+            kept.dropped, self._dropped = self._dropped, []
+        return kept
+
+    def _open(self, key: int, ttl_ms: int) -> _DirectReply:
+        if key in self._sessions:
+            return partial(Failed, "a session with this ID is already open")
+        if len(self._sessions) == self._limits.sessions_max:
+            self._end(next(iter(self._sessions)))
+        ttl_ms = min(ttl_ms or self._limits.ttl_ms, self._limits.ttl_ms)
+        self._sessions[key] = _Session(ttl_ms, self._clock)
+        heappush(self._deadlines, (self._clock + ttl_ms, key))
+        # Rebuild the heap when most of its items belong to sessions that have ended.
+        if len(self._deadlines) > 2 * self._limits.sessions_max:
+            self._list_deadlines()
+        opened = (key, ttl_ms, self._limits.window_max)
+        return lambda: opened
+
+    def _advance(self, stamp: int) -> None:
+        """Advance the cluster clock to this time, and expire sessions."""
+        self._clock = max(self._clock, stamp)
+        deadlines = self._deadlines
+        while deadlines and deadlines[0][0] < self._clock:
+            _, key = deadlines[0]
+            session = self._sessions.get(key)
+            if session is not None and session.deadline >= self._clock:
+                heapreplace(deadlines, (session.deadline, key))
+            else:
+                self._end(key)
+                heappop(deadlines)
+
+    def _list_deadlines(self) -> None:
+        self._deadlines = [(session.deadline, key) for key, session in self._sessions.items()]
+        heapify(self._deadlines)
+
+
+def _replacement(answer: Any, error: ValueError) -> Failed | WithoutResult:
+    """Return the placeholder for a result that cannot be cached."""
+    if isinstance(answer, Failed):
+        reason = f"{answer.reason}".encode(errors="replace")[: RESULT_BYTES_MIN // 2]
+        return Failed(reason.decode(errors="ignore"))
+    return WithoutResult(f"the result cannot be kept for a repetition: {error}")
+
+
+def _nothing() -> None:
+    """Return the empty result of a keepalive or a close request."""
+
+
+def _expired() -> Failed:
+    return EXPIRED
+
+
+def _forgotten() -> Failed:
+    return FORGOTTEN

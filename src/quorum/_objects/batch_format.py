@@ -1,0 +1,39 @@
+"""The log entry of several calls: a CBOR tag, and the list of their encodings.
+
+A batch of one is written as that call alone, and has its result alone. An empty call is a gap: it
+does nothing, and its result is None. So a repetition of a batch can leave out a cancelled call, and
+each result keeps its position, whichever of the attempts is applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import cbor2
+
+from quorumkit._strict_cbor import STRICT
+
+PREFIX: Final = b"\xd8\x3e"
+"""The CBOR tag 62, with which no call begins."""
+
+GAP: Final = b""
+
+CALL_OVERHEAD_BYTES: Final = 8
+"""The most bytes that a batch adds for each of its calls."""
+
+
+def join_calls(calls: Sequence[bytes]) -> bytes:
+    """Return the command that consists of these calls."""
+    return calls[0] if len(calls) == 1 else PREFIX + cbor2.dumps(calls)
+
+
+def split_calls(command: bytes) -> list[bytes] | None:
+    """Return the calls of a batch; None if the command is a single call, or is invalid."""
+    if not command.startswith(PREFIX):
+        return None
+    try:
+        calls = cbor2.loads(command[len(PREFIX) :], **STRICT)
+    except cbor2.CBORDecodeError:
+        return None
+    return calls if type(calls) is list and set(map(type, calls)) == {bytes} else None

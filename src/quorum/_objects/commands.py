@@ -1,0 +1,543 @@
+"""The `@command` decorator, and the serialization and versioning of method calls.
+
+A command in the log is its name and its arguments by name, in CBOR, converted by cattrs as their
+annotations say. The caller gets an error if that would change an argument. Usually the classes of
+the values prove that it will not (`quorum._objects.columns`); otherwise they are decoded again and
+compared. Results are checked in the same way, where they are made.
+
+Logs outlive releases, so names must be stable. Whatever a release adds is refused until all servers
+run that release; see `quorum._objects.active_schema`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from functools import wraps
+from hashlib import blake2b
+from types import FunctionType
+from typing import (
+    Any,
+    Concatenate,
+    Final,
+    ParamSpec,
+    TypeAlias,
+    TypeVar,
+    cast,
+    get_type_hints,
+    overload,
+)
+
+import cbor2
+
+from quorum._machine.code_identity import note_import
+from quorum._machine.local_errors import raise_if_local
+from quorum._objects.cattrs_types import from_other_release
+from quorum._objects.column_format import plain_of
+from quorum._objects.columns import Columns
+from quorum._objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
+from quorum._objects.interruptible import dumps
+from quorum._objects.mismatches import TolerantForm
+from quorum._objects.object_graph import (
+    DEPTH_MAX,
+    SCALARS,
+    differ,
+    difference,
+    has_more_values,
+    is_deeper,
+)
+from quorum._objects.records import filled
+from quorum._objects.running import NOW, RUNNING, Moment, is_served
+from quorum._objects.schema import Schema
+from quorum._objects.shared_objects import share, shared_places
+from quorum._objects.transactions import in_transaction
+from quorum._objects.translation import read_answer, read_request
+from quorum._objects.tuples import dumps_with_tuples, loads_with_tuples
+from quorum.errors import AppliedWithoutResult, ConfigError
+from quorumkit._caching import cached_property
+from quorumkit._functions import Binder, is_deferred, signature_of
+
+P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
+
+Path: TypeAlias = tuple[str, ...]
+"""The fields that lead from the state to a part of it; none for the state itself."""
+
+_NAMED: Final = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
+
+ARGUMENT_DEPTH_MAX: Final = 100
+"""The deepest nesting of an argument. A state that stores it must still fit into a snapshot."""
+
+_SHARED: Final = ""
+"""The key, among a call's arguments, of the list of objects that occur more than once in them."""
+
+_ROW_VALUES_MAX: Final = 300
+"""A query's result with more values is sent as columns, which are faster for many values."""
+
+_IN_COLUMNS: Final = b"\x1d"
+"""Begins such an answer. A digest of the result's schema and the column follow, in one list."""
+
+_WITH_MISMATCHES: Final = b"\x1c"
+"""Begins an answer of a `TolerantForm`. It is invalid CBOR, so no other answer begins so."""
+
+_MARK: Final = "__quorum_command__"
+
+
+class NotUpgraded(ValueError):
+    """A call uses something that the active release lacks, as far as this server knows."""
+
+
+class CommandMethod:
+    """The metadata and serializers of a method that is marked with `@command`."""
+
+    def __init__(self, method: Callable[..., Any], name: str, version: int = 1) -> None:
+        self.method, self.name = method, name
+        self.version = version
+        """The highest version that the decorator names."""
+        self._held: Mapping[Any, Any] = {}
+
+    def of(self, held: Mapping[Any, Any]) -> CommandMethod:
+        """Return a copy of this command, with the type variables of its generic class bound."""
+        command = CommandMethod(self.method, self.name, self.version)
+        command._held = held
+        return command
+
+    def __str__(self) -> str:
+        return self.method.__qualname__
+
+    @cached_property
+    def _hints(self) -> dict[str, Any]:
+        try:
+            hints = get_type_hints(self.method)
+        except NameError as error:
+            raise ConfigError(
+                f"{self}: the types of its arguments must be available at run time, {error}: "
+                "import them outside `if TYPE_CHECKING`, and define them at the top of their "
+                "module"
+            ) from None
+        return {name: filled(kind, self._held) for name, kind in hints.items()}
+
+    @cached_property
+    def moment(self) -> str | None:
+        """The name of the `Moment` parameter, if there is one."""
+        return next((name for name, kind in self._hints.items() if kind is Moment), None)
+
+    @cached_property
+    def _moment_position(self) -> int:
+        """The position of the `Moment` among the parameters that follow `self`."""
+        return list(inspect.signature(self.method).parameters).index(self.moment or "") - 1
+
+    def call_within(self, moment: Moment, target: Any, args: Any, kwargs: dict[str, Any]) -> Any:
+        """Call a method that takes a `Moment`, and pass that of the running command on."""
+        name, position = self.moment, self._moment_position
+        assert name is not None
+        if position >= len(args):
+            if kwargs.get(name, NOW) is NOW:
+                kwargs[name] = moment
+        elif args[position] is NOW:
+            args = (*args[:position], moment, *args[position + 1 :])
+        return self.method(target, *args, **kwargs)
+
+    @cached_property
+    def _signature(self) -> inspect.Signature:
+        """The signature without `self` and the `Moment` parameter."""
+        _, *parameters = inspect.signature(self.method).parameters.values()
+        return inspect.Signature([each for each in parameters if each.name != self.moment])
+
+    @cached_property
+    def _forms(self) -> dict[str, Form]:
+        return {name: self._form(name) for name in self._signature.parameters}
+
+    @cached_property
+    def _columns(self) -> dict[str, Columns]:
+        return {name: Columns(self._hints.get(name, Any)) for name in self._forms}
+
+    @cached_property
+    def _required(self) -> set[str]:
+        parameters = self._signature.parameters.values()
+        return {each.name for each in parameters if each.default is each.empty}
+
+    @cached_property
+    def _binder(self) -> Binder:
+        return Binder(self._signature)
+
+    @cached_property
+    def _result(self) -> Form:
+        return self._form("return")
+
+    @cached_property
+    def _result_columns(self) -> Columns:
+        return Columns(self._hints.get("return", Any))
+
+    @cached_property
+    def _result_shape(self) -> bytes:
+        return blake2b(self.result_schema.shape, digest_size=8).digest()
+
+    @cached_property
+    def _tolerant_result(self) -> TolerantForm:
+        return TolerantForm(self._hints.get("return", Any))
+
+    @cached_property
+    def _result_variables(self) -> set[Any]:
+        """The type variables in the annotation of the result."""
+        kind = get_type_hints(self.method).get("return")
+        return {kind} if isinstance(kind, TypeVar) else set(getattr(kind, "__parameters__", ()))
+
+    @cached_property
+    def _lacks_types(self) -> bool:
+        """True if the result has type variables whose values are not known here."""
+        return bool(self._result_variables - self._held.keys())
+
+    @cached_property
+    def arguments_schema(self) -> Schema:
+        """The schema of the arguments, as a record."""
+        return Schema.of_arguments(self._signature, self._hints)
+
+    @cached_property
+    def result_schema(self) -> Schema:
+        """The schema of the result."""
+        return Schema.of_type(self._hints.get("return", Any))
+
+    def _form(self, name: str) -> Form:
+        kind = self._hints.get(name, Any)
+        try:
+            return Form(kind)
+        except Exception as error:  # noqa: BLE001 - reported as a ConfigError
+            raise ConfigError(f"{self}: `{name}` cannot be serialized: {error}") from None
+
+    def check(self) -> None:
+        """Raise ConfigError if the type of an argument or of the result cannot be serialized."""
+        _ = self._forms, self._result
+
+    # The caller's side.
+
+    def encode(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Encode a call with these arguments, in the schema of this release."""
+        return cbor2.dumps([self.name_at(path), self.plain_arguments(args, kwargs)])
+
+    def encode_request(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Encode a client's call, with the schema that a server of an older release needs.
+
+        A fourth value says that the client lacks type arguments; see `check_untyped_client`.
+        """
+        arguments = self.bind(args, kwargs)
+        if (plain := self._pack_proven(arguments)) is None:
+            # The client may send back an unknown member of an enum that it has read.
+            with from_other_release():
+                plain = self._pack_checked(arguments)
+        call = [self.name_at(path), plain, self.arguments_schema.encoded]
+        return cbor2.dumps([*call, True] if self._lacks_types else call)
+
+    def name_at(self, path: Path) -> str:
+        """Return the name in the log, if this is a command of the part at this path."""
+        return ".".join((*path, self.name)) if path else self.name
+
+    def plain_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Check and convert the arguments of a call."""
+        arguments = self.bind(args, kwargs)
+        plain = self._pack_proven(arguments)
+        return self._pack_checked(arguments) if plain is None else plain
+
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return all arguments by name, with their defaults."""
+        try:
+            return self._binder.bind(args, kwargs)
+        except TypeError as error:
+            raise TypeError(f"{self}: {error}") from None
+
+    def _pack_proven(self, arguments: dict[str, Any]) -> dict[str, Any] | None:
+        """Convert the arguments if their classes prove them right, and they share no object."""
+        plain, seen = {}, list[int]()
+        for name, value in arguments.items():
+            if not self._columns[name].proves(value, seen):
+                return None
+            plain[name] = self._forms[name].plain(value)
+        return plain if len(set(seen)) == len(seen) else None
+
+    def _pack_checked(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Convert any arguments; raise TypeError if a decoded copy differs from them."""
+        forms, shared = self._forms, self._shared_places(arguments)
+        for name, value in arguments.items():
+            try:
+                arrives = forms[name].arrives(value)
+            except Exception as error:
+                raise TypeError(
+                    f"{self}: `{name}` cannot be serialized, {error!r:.200}; {TYPES_ADVICE}"
+                ) from error
+            if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
+                raise TypeError(
+                    f"{self}: `{name}{found[0]:.80}` {found[1]}: give what its annotation "
+                    f"says, as docs/raft/types.md describes"
+                )
+        plain = {name: forms[name].plain(value) for name, value in arguments.items()}
+        if shared:
+            plain[_SHARED] = shared
+        return plain
+
+    def _are_plain(self, arguments: Mapping[str, Any]) -> bool:
+        """Return whether these are all the arguments, and none needs a conversion or a check."""
+        forms = self._forms
+        for name, value in arguments.items():
+            if name not in forms or not forms[name].is_plain(value):
+                return False
+        return len(arguments) == len(forms)
+
+    def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
+        try:
+            return shared_places(arguments)
+        except ValueError as error:
+            raise TypeError(f"{self}: in its arguments {error}") from None
+
+    def decode_result(self, data: bytes) -> Any:
+        """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
+        try:
+            if data.startswith(_WITH_MISMATCHES):
+                return self._decode_mismatched(data)
+            plain = loads_with_tuples(data)
+            if self._result.is_plain(plain):
+                return plain
+            return read_answer(plain, self._result.typed, lambda: self.result_schema)
+        except Exception as error:
+            raise AppliedWithoutResult(
+                f"the result of {self} does not match its return annotation, {error!r:.200}: "
+                f"correct the annotation, or the method"
+            ) from error
+
+    def client_result(self, data: bytes) -> Any:
+        """Decode a result that a server of another release may have made, with another type.
+
+        Raise TypeError if it does not match the annotation here, as None does not match `str`.
+        """
+        try:
+            if data.startswith(_WITH_MISMATCHES):
+                return self._decode_mismatched(data)
+            if not data.startswith(_IN_COLUMNS):
+                return self._typed_result(loads_with_tuples(data), data)
+            shape, column = loads_with_tuples(data.removeprefix(_IN_COLUMNS))
+            if shape == self._result_shape:
+                return self._result_columns.unpack(column)
+            return self._typed_result(plain_of(column))
+        except Exception as error:
+            raise TypeError(
+                f"its result does not match the annotation of {self} here, {error!r:.200}: use "
+                f"the same class as the servers"
+            ) from error
+
+    def _typed_result(self, plain: Any, data: bytes = b"") -> Any:
+        """Convert a result that was decoded from `data`; raise if that changes a value's type."""
+        form = self._result
+        if form.is_plain(plain):
+            return plain
+        result = read_answer(plain, form.typed, lambda: self.result_schema)
+        if (kept := dumps_with_tuples(form.plain(result))) != data:
+            check_same_types(plain, loads_with_tuples(kept))
+        return result
+
+    def _decode_mismatched(self, data: bytes) -> Any:
+        plain = loads_with_tuples(data.removeprefix(_WITH_MISMATCHES))
+        return read_answer(plain, self._tolerant_result.typed, lambda: self.result_schema)
+
+    # The state machine's side.
+
+    def check_untyped_client(self) -> None:
+        """Raise TypeError if a client without the type arguments would get another result."""
+        for variable, kind in self._held.items():
+            if variable in self._result_variables and not needs_no_type(kind):
+                raise TypeError(
+                    f"{self} returns values of {kind!r:.100}, which this client cannot know: pass "
+                    f"the type of the whole object to `connect`, as in `connect(servers, "
+                    f"Queue[Job])` or `connect(servers, App)`"
+                )
+
+    def client_arguments(self, plain: Mapping[str, Any], schema: bytes | None) -> dict[str, Any]:
+        """Decode the arguments that `encode_request` has encoded, in any release."""
+        if schema is not None:
+            plain = read_request(plain, schema, self.arguments_schema)
+        return self.arguments(plain)
+
+    def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
+        """Decode the arguments of a logged command; missing ones keep their defaults."""
+        if self._are_plain(plain):
+            return dict(plain)
+        if not plain.keys() >= self._required:
+            raise TypeError(f"it needs {sorted(self._required)}")
+        forms = self._forms
+        typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
+        for name in forms.keys() - typed.keys():
+            # Copy it, because the command may store it and change it later.
+            typed[name] = deepcopy(self._signature.parameters[name].default)
+        if _SHARED in plain:
+            share(typed, plain[_SHARED])
+        return typed
+
+    def plain_result(self, result: Any) -> Any:
+        """Convert a result that `encode_result` has accepted."""
+        return result if self._result.is_plain(result) else self._result.plain(result)
+
+    def encode_result(self, result: Any) -> bytes:
+        """Encode the result as its annotation says; raise TypeError if that would change it."""
+        if self._result.is_plain(result):
+            return cbor2.dumps(result)
+        if self._result_columns.proves(result, []):
+            return dumps_with_tuples(self._result.plain(result))
+        return self._encode_checked(result, self._result)
+
+    def encode_answer(self, result: Any) -> bytes:
+        """Like `encode_result`, but values that do not match their annotations are labelled."""
+        try:
+            return self.encode_result(result)
+        except TypeError:
+            with suppress(TypeError):
+                return _WITH_MISMATCHES + self._encode_checked(result, self._tolerant_result)
+            raise
+
+    def encode_query_answer(self, result: Any) -> bytes:
+        """Like `encode_answer`, but many values become columns.
+
+        The results of commands never do, because all releases must have the same bytes for them.
+        """
+        if type(result) not in SCALARS and has_more_values(result, _ROW_VALUES_MAX):
+            with suppress(Exception):  # a row may still work, or else its error names the place
+                return _IN_COLUMNS + dumps([self._result_shape, self._result_columns.pack(result)])
+        return self.encode_answer(result)
+
+    def translated(self, result: Any, encoded: bytes, translate: Callable[[Any], Any]) -> bytes:
+        """Encode a result again in another schema. `encoded` is the same result in our own."""
+        if encoded.startswith(_WITH_MISMATCHES):
+            plain = translate(self._tolerant_result.plain(result))
+            return _WITH_MISMATCHES + dumps_with_tuples(plain)
+        return dumps_with_tuples(translate(self.plain_result(result)))
+
+    def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
+        try:
+            data = dumps_with_tuples(form.plain(result))
+            arrives = form.typed(loads_with_tuples(data))
+            if not differ([result], [arrives], DEPTH_MAX):
+                return data
+            found = difference(result, arrives, DEPTH_MAX)
+        except Exception as error:  # noqa: BLE001 - reported as a TypeError
+            if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
+                raise_if_local(error)
+            found = "", f"cannot be serialized, {error!r:.200}"
+        if found:
+            raise TypeError(
+                f"{self}: `result{found[0]:.80}` {found[1]}: return what its annotation says, or "
+                f"correct the annotation"
+            )
+        return data
+
+
+@overload
+def command(method: F, /) -> F: ...
+@overload
+def command(
+    *,
+    name: str | None = None,
+    since: int = 1,
+    added: Mapping[str, int] | None = None,
+    changed: int = 1,
+) -> Callable[[F], F]: ...
+def command(
+    method: F | None = None,
+    /,
+    *,
+    name: str | None = None,
+    since: int = 1,
+    added: Mapping[str, int] | None = None,
+    changed: int = 1,
+) -> F | Callable[[F], F]:
+    """Mark a method as a command, which `do` applies on every server.
+
+    Tests can call the method directly on an object of their own, and so can other commands. On an
+    object that a server holds, a direct call raises `TypeError`. Other decorators may stand above
+    or below this one, if they use `functools.wraps`.
+
+    Args:
+        method: the method, if the decorator is used without arguments.
+        name: the command's name in the log. Give the old name to rename a method that servers or
+            clients of the old release still call.
+        since, added, changed: the highest of these numbers counts as the version of the class, like
+            that of a `@migration`. New commands and arguments do not need them.
+
+    Raises:
+        TypeError: it is async or a generator, or its arguments cannot be passed by name.
+
+    """
+
+    def mark(method: F) -> F:
+        if is_deferred(method):
+            raise TypeError(
+                f"{method.__qualname__} cannot be a command: commands must be synchronous. Do the "
+                "slow work first, then pass its result to a command"
+            )
+        parameters = signature_of(method).parameters
+        if not {each.kind for each in parameters.values()} <= _NAMED:
+            raise TypeError(
+                f"{method.__qualname__} cannot be a command: arguments are passed by name, so "
+                "*args, **kwargs and positional-only parameters are not supported: take a list, "
+                "or a dict"
+            )
+        version = max(since, changed, *(added or {}).values())
+        return cast("F", _guarded(CommandMethod(method, name or method.__name__, version)))
+
+    return mark if method is None else mark(method)
+
+
+def _guarded(known: CommandMethod) -> Callable[..., Any]:
+    """Return the wrapper that replaces a command's method, and refuses direct calls."""
+    # `wraps` copies this mark to our wrapper, and to those of outer decorators.
+    known.method.__dict__[_MARK] = known
+    note_import(known.method)
+    class_cell = None
+
+    def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        nonlocal class_cell  # see `_share_class_cell`
+        running = RUNNING.get()
+        if running is None and is_served(self):
+            raise TypeError(
+                f"{known} was called directly on an object that a server holds, so the other "
+                f"servers would never see the change: write `replica.do({known}, ...)`"
+            )
+        if running is not None and known.moment is not None:
+            return in_transaction(known.call_within, running.moment, self, args, kwargs)
+        return in_transaction(known.method, self, *args, **kwargs)
+
+    return wraps(known.method)(_share_class_cell(guarded, known.method))
+
+
+def _share_class_cell(wrapper: Any, method: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the wrapper, with the cell in which `super()` finds its class as its `class_cell`.
+
+    To add slots, attrs replaces the class. It corrects that cell in the closures of the class's
+    functions, but does not look behind a wrapper, so `super()` would fail in a command.
+    """
+    inner = inspect.unwrap(method)
+    if not inspect.isfunction(inner) or "__class__" not in inner.__code__.co_freevars:
+        return cast("Callable[..., Any]", wrapper)
+    cell = (inner.__closure__ or ())[inner.__code__.co_freevars.index("__class__")]
+    cells = dict(zip(wrapper.__code__.co_freevars, wrapper.__closure__, strict=True))
+    closure = tuple((cells | {"class_cell": cell}).values())
+    return FunctionType(wrapper.__code__, wrapper.__globals__, closure=closure)
+
+
+def marked(method: object) -> CommandMethod | None:
+    """Return the `CommandMethod` of a method, or None if it is not marked."""
+    known = getattr(method, _MARK, None)
+    return known if isinstance(known, CommandMethod) else None
+
+
+def command_of(method: Callable[..., Any]) -> CommandMethod:
+    """Return the `CommandMethod` of a method; raise TypeError if it is not marked."""
+    known = marked(method)
+    if known is None:
+        name = getattr(method, "__qualname__", repr(method))
+        raise TypeError(f"{name} is not a command: mark it with `@command`")
+    return known
+
+
+def encode(method: Callable[Concatenate[Any, P], Any], *args: P.args, **kwargs: P.kwargs) -> bytes:
+    """Encode a call for `Replicated`, as a payload for `Server.propose` or the simulator."""
+    known = command_of(method)
+    return known.encode((), args, kwargs)

@@ -1,0 +1,172 @@
+"""Carries the exception of a command or a query to its caller, who catches it by its own class.
+
+The *details* of a failure are the names of the exception's classes, its arguments and its
+attributes. The caller raises an exception that belongs both to that class and to `CommandFailed`.
+The class must already be defined in the caller's process: nothing is imported, and its `__init__`
+is not called.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import cache
+from io import BytesIO
+from operator import attrgetter
+from types import MemberDescriptorType, new_class
+from typing import Any, Final
+
+import cbor2
+
+from quorum._machine.local_errors import describe, raise_if_local
+from quorum._machine.state_machine import Failed, ServerTraceback
+from quorum._objects.object_graph import difference, field_names, has_more_values, is_deeper
+from quorum._objects.tuples import TUPLE_DECODERS, TUPLE_ENCODERS, loads_with_tuples
+from quorum.errors import CommandFailed, Denied, QuorumError
+from quorumkit._errors import ErrorWithOutcome
+
+VALUES_MAX: Final = 256
+"""The size limit of one argument or attribute of an exception, in values; 1 KiB of text is one.
+
+A larger one is not sent to the caller.
+"""
+
+_DEPTH_MAX: Final = 8
+
+_MISLEADING: Final = (
+    QuorumError,
+    ErrorWithOutcome,
+    StopIteration,
+    StopAsyncIteration,
+    BaseExceptionGroup,
+)
+"""Classes that are not raised as themselves, because the caller would misunderstand them."""
+
+
+def failure_of(error: Exception) -> Failed:
+    """Return the result of a method that has raised this exception; raise it if it is local."""
+    reason = describe(error).encode(errors="replace").decode()
+    return Failed(reason, details_of(error), ServerTraceback.later(error))
+
+
+def details_for_client(failed: CommandFailed) -> bytes:
+    """Return the details, and the traceback as a second CBOR value."""
+    if failed.details and isinstance(failed.__cause__, ServerTraceback):
+        return failed.details + cbor2.dumps(str(failed.__cause__))
+    return failed.details
+
+
+def details_of(error: BaseException) -> bytes:
+    """Encode an exception for `as_own_type`."""
+    classes = [(kind.__module__, kind.__qualname__) for kind in type(error).__mro__]
+    own: Any = type(error)
+    names = (*vars(error), *(field_names(own) or ()))
+    attributes = {name: getattr(error, name, None) for name in names if not name.startswith("__")}
+    attributes |= _slots(error)
+    if isinstance(error, AttributeError):
+        attributes.pop("obj", None)  # a part of the state, which the caller may not be meant to see
+    args = error.args if all(map(_arrives, error.args)) else ()
+    kept = {name: value for name, value in attributes.items() if _arrives(value)}
+    return cbor2.dumps([classes, args, kept], encoders=_ENCODERS)
+
+
+def _slots(error: BaseException) -> dict[str, Any]:
+    """Return the attributes in `__slots__`, and those of classes written in C, if they are set."""
+    return {
+        name: value
+        for kind in type(error).__mro__
+        for name, slot in vars(kind).items()
+        if isinstance(slot, MemberDescriptorType) and not name.startswith("__")
+        if (value := getattr(error, name, None)) is not None
+    }
+
+
+def as_own_type(failed: CommandFailed) -> CommandFailed:
+    """Return the error as an instance of the method's exception, or of its nearest known base."""
+    if not failed.details:
+        return failed
+    source = BytesIO(failed.details)
+    classes, args, attributes = cbor2.load(source, semantic_decoders=TUPLE_DECODERS)
+    if rest := source.read():
+        failed.__cause__ = ServerTraceback(cbor2.loads(rest))
+    for kind in reversed(_find(classes)):
+        with suppress(Exception):  # its `__init_subclass__` or its `__new__` may raise anything
+            combined = _combined(kind)
+            error: CommandFailed = combined.__new__(combined)
+            own = {"args": tuple(args), "_reason": str(failed), "_encoded": failed.details}
+            return _with_attributes(error, attributes | own | {"__cause__": failed.__cause__})
+    return failed
+
+
+def _with_attributes(error: CommandFailed, attributes: Mapping[str, Any]) -> CommandFailed:
+    for name, value in attributes.items():
+        object.__setattr__(error, name, value)  # the class may be frozen
+    return error
+
+
+def _reduce(error: Any) -> tuple[Any, ...]:
+    """Tell `pickle` and `copy` to rebuild the error with `as_own_type`, as a remote caller does."""
+    classes = [kind for kind in type(error).__mro__ if _is_importable(kind)]
+    return _rebuild, (classes, {**vars(error), "args": error.args})
+
+
+def _rebuild(_imported: object, attributes: Mapping[str, Any]) -> CommandFailed:
+    """Return a copy of an error. The first argument only makes `pickle` import its classes."""
+    failed = CommandFailed(attributes["_reason"], details=attributes["_encoded"])
+    return _with_attributes(as_own_type(failed), attributes)
+
+
+def _is_importable(kind: type) -> bool:
+    with suppress(AttributeError):
+        return attrgetter(kind.__qualname__)(sys.modules.get(kind.__module__)) is kind
+    return False
+
+
+def _arrives(value: Any) -> bool:
+    """Return whether a value arrives unchanged, and is encoded alike on all servers."""
+    try:
+        if has_more_values(value, VALUES_MAX) or is_deeper(value, _DEPTH_MAX):
+            return False
+        copy = loads_with_tuples(cbor2.dumps(value, encoders=_ENCODERS))
+        return difference(value, copy, _DEPTH_MAX) is None
+    except Exception as error:  # noqa: BLE001 - the value stays behind
+        raise_if_local(error)
+        return False
+
+
+def _refuse(*_: object) -> None:
+    raise TypeError("the order of a set differs between servers")
+
+
+_ENCODERS: Final = {**TUPLE_ENCODERS, set: _refuse, frozenset: _refuse}
+
+
+def _find(classes: Sequence[Sequence[str]]) -> list[Any]:
+    """Return those of the named exception classes that this process has, base classes first."""
+    found: list[type[Exception]] = [Exception]
+    if [Denied.__module__, Denied.__qualname__] in map(list, classes):
+        found.append(Denied)  # the one error of ours that a method is meant to raise
+    for module, name in reversed(classes):
+        found += [
+            kind
+            for base in found
+            for kind in base.__subclasses__()
+            if kind.__qualname__ == name
+            and (kind.__module__ == module or "__main__" in (kind.__module__, module))
+            and not issubclass(kind, _MISLEADING)
+        ]
+    return found[1:]
+
+
+@cache
+def _combined(kind: type[Exception]) -> Any:
+    """Return the subclass of an exception class and of `CommandFailed`."""
+    namespace = {
+        "__module__": kind.__module__,
+        "__str__": lambda self: self._reason,
+        "__repr__": lambda self: f"CommandFailed({self._reason!r})",
+        "__reduce__": _reduce,
+        "__reduce_ex__": lambda self, _: _reduce(self),
+    }
+    return new_class(kind.__name__, (kind, CommandFailed), {}, lambda body: body.update(namespace))

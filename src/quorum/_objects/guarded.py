@@ -1,0 +1,197 @@
+"""Lets a replicated class decide who may call it.
+
+The server that gets a call asks the class, after a read barrier and before anything is logged. The
+other servers do not ask again. So a denial costs no entry, and the replicas stay equal even if the
+rules read a clock or a file, or differ between two releases.
+
+While the class says that it checks nobody, a write needs no barrier. It is marked in the log, and
+fails there if the class has begun to check its callers meanwhile. So the guarantee is the same.
+
+A client sends its token with each call. The class and the log get only a hash of it, the *caller*.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from functools import partial
+from hashlib import sha256
+from logging import ERROR
+from typing import Any, Final, TypeVar
+
+import cbor2
+from attrs import field, frozen
+
+from quorum._log import log_event
+from quorum._objects.running import NOW, Moment
+from quorum.errors import Denied
+
+R = TypeVar("R")
+
+WHILE_OPEN: Final = "?"
+"""Begins the caller of a logged call that is valid only while its object checks nobody."""
+
+
+@frozen
+class Call:
+    """A command or a query of a `Guarded` object, or of one of its parts."""
+
+    caller: str
+    """The `caller_of` its token. Empty for a `Replica` without a token, which may do anything."""
+    path: tuple[str, ...]
+    """The fields that lead to the part that is called; empty for the object itself."""
+    method: Callable[..., Any]
+    """The method as its class has it, such as `Shop.order` or `Table.get`."""
+    arguments: Mapping[str, Any]
+    """The arguments by name, with their defaults. Do not change them."""
+    root: Any = field(repr=False)
+    """The whole replicated object. A watch of a part notices only changes of its tables."""
+    is_command: bool = False
+    at: Moment = NOW
+    """The moment of a command, while it is applied."""
+    host: str = ""
+    """The client's host, for logs. Empty for a `Replica`, and while a command is applied."""
+    term: int = 0
+    """The Raft term of a command's log entry, while it is applied."""
+    last_index: int = 0
+    """In a query: the `Moment.index` of the last command. A watch does not notice its changes."""
+    new_fields: frozenset[str] = frozenset()
+    """In a command: the fields of `root` that some servers still lack. Leave them unchanged."""
+
+
+class Guarded(ABC):
+    """The base class of a replicated object that checks its callers; see `Client.with_token`.
+
+    Define `_allows(self, call: Call) -> bool`, which is asked before each command and query, also
+    of a part. Define `_is_operator(self, caller: str) -> bool` to let some callers take backups,
+    see the whole state and tracebacks, and manage the servers. By default no client may.
+
+    Both must be quick, and change nothing. Only one server asks them, so they need not be
+    deterministic. To tell the caller a reason, raise `Denied`. Any other exception denies, too.
+    """
+
+    __slots__ = ()
+
+    @abstractmethod
+    def _allows(self, call: Call) -> bool:
+        """Return whether this call may run."""
+
+    def _checks_callers(self) -> bool:
+        """Return False while `_allows` treats all callers alike, to spare writes a read barrier.
+
+        Unlike the checks, it may depend only on the state, because all servers ask it.
+        """
+        return True
+
+    def _is_operator(self, caller: str) -> bool:  # noqa: ARG002 - a default
+        """Return whether this caller may read all data and manage the servers."""
+        return False
+
+    def _allows_operator(self, caller: str, host: str) -> bool:  # noqa: ARG002 - a default
+        """Decide about a request that only operators may make. Override this to log them."""
+        return self._is_operator(caller)
+
+
+def caller_of(token: str) -> str:
+    """Return the hash that stands for a token in `Call.caller`. Store this, and not the token.
+
+    A client without a token is `caller_of("")`. The hash has no salt, so a token must be long and
+    random, like the result of `secrets.token_urlsafe()`.
+    """
+    return sha256(token.encode()).hexdigest()[:32]
+
+
+_CURRENT: Final[ContextVar[Call | None]] = ContextVar("call", default=None)
+
+
+def current_call() -> Call:
+    """Return the call that a server is running on a `Guarded` object, or raise `RuntimeError`."""
+    if (call := _CURRENT.get()) is None:
+        raise RuntimeError(
+            "no server is running a command or a query of a `Guarded` class: derive the replicated "
+            "class from that, and call its methods with `do` or `read`"
+        )
+    return call
+
+
+ATTACHMENT: Final[ContextVar[Any]] = ContextVar("attachment", default=None)
+
+
+def attachment() -> Any:
+    """Return the value of `Replica.attach` in a check or a query, and None in a command."""
+    return ATTACHMENT.get()
+
+
+def run_as(call: Call, function: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+    """Call a function, for which this is the `current_call`."""
+    token = _CURRENT.set(call)
+    try:
+        return function(*args, **kwargs)
+    finally:
+        _CURRENT.reset(token)
+
+
+def check_call(call: Call) -> None:
+    """Raise `Denied` unless the object allows this call."""
+    if call.caller:
+        name = ".".join((*call.path, call.method.__name__))
+        _require(partial(run_as, call, call.root._allows, call), f"call `{name}`")  # noqa: SLF001 - hidden from clients
+
+
+def is_open(state: object) -> bool:
+    """Return whether this is a guarded object that checks nobody at present."""
+    return isinstance(state, Guarded) and not state._checks_callers()  # noqa: SLF001 - hidden from clients
+
+
+def admitted(state: object, logged: str) -> str:
+    """Return the caller of a logged call; raise `Denied` if it had needed a check after all."""
+    if logged.startswith(WHILE_OPEN) and not is_open(state):
+        raise Denied("the servers have just begun to check callers: try again")
+    return logged.removeprefix(WHILE_OPEN)
+
+
+def check_operator(state: object, caller: str, host: str = "") -> None:
+    """Raise `Denied` if the object is guarded, and this caller is not one of its operators."""
+    if isinstance(state, Guarded) and caller:
+        _require(partial(state._allows_operator, caller, host), "act as an operator")  # noqa: SLF001 - hidden from clients
+
+
+def is_operator(state: object, caller: str) -> bool:
+    """Return whether this caller may see tracebacks."""
+    try:
+        if isinstance(state, Guarded) and caller:
+            _require(partial(state._is_operator, caller), "see a traceback")  # noqa: SLF001 - hidden from clients
+    except Denied:
+        return False
+    return True
+
+
+def _require(rule: Callable[[], bool], action: str) -> None:
+    try:
+        is_allowed = rule()
+    except Denied:
+        raise
+    except Exception as error:  # noqa: BLE001 - its text may quote the state, so it is not sent
+        text = "a caller may not %(action)s, because the class's check has raised %(error)s"
+        log_event(ERROR, "guard_failed", text, action=action, error=f"{error!r:.200}")
+        is_allowed = False
+    if not is_allowed:
+        raise Denied(f"this caller may not {action}: use a token that has this right")
+
+
+# An encoded call is a list of its name and a map of arguments. With a credential, which is a token
+# on the network and a caller in the log, it is a list of the credential and the bytes of the call.
+
+
+def with_credential(credential: str, call: bytes) -> bytes:
+    """Add a token or a caller to an encoded call, unless that is empty."""
+    return cbor2.dumps([credential, call]) if credential else call
+
+
+def split_credential(data: bytes, loads: Callable[[bytes], Any] = cbor2.loads) -> tuple[str, Any]:
+    """Return the credential of a call, and the decoded call."""
+    outer = loads(data)
+    if type(outer[1]) is bytes and type(outer[0]) is str:
+        return outer[0], loads(outer[1])
+    return "", outer

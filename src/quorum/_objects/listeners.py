@@ -1,0 +1,91 @@
+"""Collects the changes that concern the watches of one function; see `quorum._objects.topics`.
+
+Tables report what a query reads in them, but nobody sees it read an ordinary field. So a watch
+depends on the topics that it has read, and on all ordinary fields of the object that it is called
+on. A field with an immutable value has changed if it has another object. A list or a dict may have
+changed with any command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from operator import is_
+from typing import Any, Final, get_type_hints
+
+from quorum._objects.commands import Path
+from quorum._objects.object_graph import SCALARS, field_names, has_more_values
+from quorum._objects.records import is_frozen
+from quorum._objects.table import outside_tables, tables_in
+from quorum._objects.topics import APPLICATION, EVERYTHING, TRACKED, Topic
+from quorum._objects.unions import NATIVE_TYPES
+
+TOPICS_MAX: Final = 50_000
+"""If a listener has collected more topics, everything counts as changed."""
+
+VALUES_MAX: Final = 200
+"""A value with more parts is not examined, and counts as mutable."""
+
+_IMMUTABLE: Final = {*SCALARS, *NATIVE_TYPES, Decimal, date, datetime, time, timedelta}
+
+
+class Listener:
+    """The topics that have changed, for the watches of a function of the part at `path`."""
+
+    def __init__(self, path: Path, function: Callable[..., Any], state: object) -> None:
+        self.changed: set[Topic] = set()
+        """The owner clears this when it has dealt with the changes."""
+        self._path, self._is_tracked = path, function in TRACKED
+        self._values = self._immutable_values(state)
+
+    def hear(self, topics: set[Topic], state: object) -> None:
+        """Note the topics of some commands, which have led to this state."""
+        self.changed |= topics
+        is_incomplete = APPLICATION in topics if self._is_tracked else self._fields_differ(state)
+        if is_incomplete or len(self.changed) > TOPICS_MAX:
+            self.changed = {EVERYTHING}
+
+    def _fields_differ(self, state: object) -> bool:
+        """Return whether anything outside the tables may have changed since the last call."""
+        old, new = self._values, self._immutable_values(state)
+        self._values = new
+        return old is None or new is None or not all(map(is_, old, new))
+
+    def _immutable_values(self, state: object) -> list[Any] | None:
+        """Return all that the part has outside tables; None if some of it can change in place."""
+        part = state
+        for name in self._path:
+            part = getattr(part, name, None)
+        values = []
+        for value in outside_tables(part):
+            values.append(value)
+            is_record = field_names(value.__class__) is not None  # its fields will follow
+            if len(values) > VALUES_MAX or not (is_record or never_changes(value)):
+                return None
+        return values
+
+
+def returns_table(function: Callable[..., Any]) -> bool:
+    """Return whether a result may contain a whole table, whose encoding reports no topics."""
+    try:
+        return bool(tables_in(get_type_hints(function).get("return")))
+    except (NameError, TypeError):  # no client can call such a function, so nothing is encoded
+        return False
+
+
+def never_changes(value: Any) -> bool:
+    """Return True if a value and all its parts are known to be immutable."""
+    if isinstance(value, list | dict):  # the usual case, which needs no counting
+        return False
+    return not has_more_values(value, VALUES_MAX) and _is_immutable(value)
+
+
+def _is_immutable(value: Any) -> bool:
+    kind = value.__class__
+    if kind in (tuple, frozenset):
+        return all(map(_is_immutable, value))
+    if (names := field_names(kind)) is not None:
+        return is_frozen(kind) and all(_is_immutable(getattr(value, name)) for name in names)
+    return kind in _IMMUTABLE or isinstance(value, Enum)

@@ -1,0 +1,333 @@
+"""Snapshots of replicated objects. Each is verified before it replaces the log.
+
+A snapshot is a map in CBOR with a schema and the object's column (see `quorum._objects.columns`).
+The places of shared objects follow it, if there are any.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Final, get_args, get_type_hints
+
+import cbor2
+
+from quorum._machine.local_errors import raise_if_local
+from quorum._objects.active_schema import (
+    STATE,
+    ActiveSchema,
+    Schemas,
+    encode_schemas,
+    needed_by_data,
+    stopped_by_data,
+)
+from quorum._objects.column_digest import digest_of
+from quorum._objects.column_format import Column, column_of, plain_of
+from quorum._objects.columns import Columns
+from quorum._objects.conversion import Form
+from quorum._objects.hooks import Hooks
+from quorum._objects.interruptible import Interruptible, dumps
+from quorum._objects.mismatches import TolerantForm
+from quorum._objects.object_graph import DEPTH_MAX, differ, difference, field_names
+from quorum._objects.pydantic_models import is_model, model_types, values_only
+from quorum._objects.records import filled
+from quorum._objects.schema import Schema
+from quorum._objects.shared_objects import Place, may_have_shared, name_of, share, shared_places
+from quorum._objects.translation import Untranslatable
+from quorum.errors import ConfigError, MachineTooOld
+
+_CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
+"""The deepest CBOR in a snapshot: a column of the deepest value, inside further columns."""
+
+_NUMBER: Final = b"\x1b"
+"""Begins a CBOR integer before the map: the number of the last call, once calls are numbered."""
+
+_STATE_KEY: Final = "state"
+
+_TOLERANT_KEY: Final = "state with mismatches"
+"""Replaces `_STATE_KEY` if some values have the labels of a `TolerantForm`."""
+
+_SCHEMA_KEY: Final = "schema"
+"""The key of the active schema."""
+
+_WRITER_KEY: Final = "writer"
+"""The key of the writer's own schema, if the cluster has recorded none that fits the state."""
+
+
+class _Encoding:
+    """One of the two ways to write a state: as its annotations say, or with mismatches."""
+
+    def __init__(self, key: str, annotation: Any, form_of: Callable[[Any], Form | Hooks]) -> None:
+        self.key, self.form_of, self._annotation = key, form_of, annotation
+
+    @cached_property
+    def form(self) -> Form | Hooks:
+        return self.form_of(self._annotation)
+
+    @cached_property
+    def columns(self) -> Columns:
+        return Columns(self._annotation, self.form_of)
+
+
+class ObjectSnapshots:
+    """Writes and reads the snapshots of one class."""
+
+    def __init__(self, state: object, annotation: Any, commands: Schemas) -> None:
+        """Raise `ConfigError`, with the field's name, if a snapshot cannot hold this object."""
+        self._name = type(state).__name__
+        self._fields: dict[str, Any] = {}
+        self._exact = _Encoding(_STATE_KEY, annotation, Form)
+        self._tolerant = _Encoding(_TOLERANT_KEY, annotation, TolerantForm(annotation).hooks_of)
+        variables = getattr(type(state), "__parameters__", ())
+        held = dict(zip(variables, get_args(annotation), strict=False))
+        place = ""
+        try:
+            for name, hint in field_types(state).items():
+                place = f"its field `{name}`: "
+                self._fields[name] = filled(hint, held)
+                Form(self._fields[name])
+            place = ""
+            self._form = self._exact.form
+            self.schemas = {STATE: Schema.of_type(annotation), **commands}
+            """The schemas of this release: that of the state, and those of the commands."""
+            self.take(state, None)
+        except Exception as error:  # noqa: BLE001 - reported as a ConfigError
+            raise ConfigError(
+                f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
+            ) from None
+
+    def fits(self, state: object, schema: ActiveSchema) -> bool:
+        """Return whether the object can be written in this schema."""
+        for form in (self._form, self._tolerant.form):
+            try:
+                schema.write(STATE, form.plain(state))
+            except Exception as error:  # noqa: BLE001 - the hooks may raise anything
+                raise_if_local(error)
+            else:
+                return True
+        return False
+
+    def with_recorded_defaults(self, state: object, schema: ActiveSchema) -> Any:
+        """Return a new object with the defaults that the cluster has begun with."""
+        plain = self._form.plain(state)
+        # If that fails, keep our defaults. The comparison of states then reports the difference.
+        with suppress(Untranslatable):
+            initial = self._form.typed(schema.initial_state(plain))
+            if self.digest(initial, None) != self.digest(state, None):
+                return initial
+        return state
+
+    def digest(self, state: object, schema: ActiveSchema | None) -> bytes:
+        """Encode only the fields that the active schema has, whatever values the others have."""
+        with values_only():
+            try:
+                return self._digest(state, schema, self._exact)
+            except Exception as error:  # noqa: BLE001 - a value may not match its annotation
+                raise_if_local(error)
+                return self._digest(state, schema, self._tolerant)
+
+    def _digest(self, state: object, schema: ActiveSchema | None, encoding: _Encoding) -> bytes:
+        if schema is None or schema.keeps_columns:
+            with suppress(Untranslatable):
+                column = encoding.columns.pack(state, verify=False)
+                column = column if schema is None else schema.project_column(column)
+                return digest_of(column, self._recorded(schema))
+        assert schema is not None
+        column = column_of(schema.project(STATE, encoding.form.plain(state)))
+        return digest_of(column, self._recorded(schema))
+
+    def digest_with_trial(
+        self, state: object, schema: ActiveSchema | None, *, strict: bool
+    ) -> bytes:
+        """Return a byte that is 1 if `take_as_it_is` would succeed, and then the `digest`.
+
+        For most states, one pass gives both.
+        """
+        if not may_have_shared(state):
+            with suppress(Exception), values_only():
+                if column := _verified_column(state, schema, self._exact):
+                    return b"\1" + digest_of(column, self._recorded(schema))
+        digest = self.digest(state, schema)
+        try:
+            self.take_as_it_is(state, schema, strict=strict)
+        except Exception:  # noqa: BLE001 - a real snapshot follows, and reports it
+            return b"\0" + digest
+        return b"\1" + digest
+
+    def _recorded(self, schema: ActiveSchema | None) -> Schema:
+        return (self.schemas if schema is None else schema.recorded)[STATE]
+
+    def read(self, chunks: Iterator[bytes]) -> tuple[Any, ActiveSchema | None, int]:
+        """Return a snapshot's object, active schema and last number, or raise `MachineTooOld`."""
+        number, data = _split_number(b"".join(chunks))
+        try:
+            return *self._decode(data), number
+        except Untranslatable as error:
+            why = needed_by_data(error, f"the stored {self._name}")
+            raise stopped_by_data(why) from None
+        except Exception as error:
+            raise_if_local(error)
+            raise MachineTooOld(
+                f"this release cannot read a snapshot of {self._name}, {error!r:.300}, so this "
+                f"server stops: install the newer release. If there is none, give fields their old "
+                f"names and types back, and new ones a default"
+            ) from error
+
+    def _encode(
+        self,
+        column: Column,
+        schema: ActiveSchema | None,
+        shared: list[list[Place]],
+        *,
+        fits_schema: bool = True,
+        key: str,
+    ) -> bytes:
+        head = {} if schema is None else {_SCHEMA_KEY: schema.data}
+        if schema is None or not fits_schema:
+            head[_WRITER_KEY] = encode_schemas({STATE: self.schemas[STATE]})
+        return dumps({**head, key: column}) + (dumps(shared) if shared else b"")
+
+    def _encode_row(
+        self,
+        state: object,
+        schema: ActiveSchema | None,
+        shared: list[list[Place]],
+        encoding: _Encoding,
+        *,
+        strict: bool,
+    ) -> bytes:
+        """Encode the state in the active schema, or else, unless `strict`, in our own."""
+        plain, key = encoding.form.plain(state), encoding.key
+        try:
+            translated = plain if schema is None else schema.write(STATE, plain)
+            return self._encode(column_of(translated), schema, shared, key=key)
+        except Untranslatable as error:
+            if strict and not error.is_absent:
+                raise
+        return self._encode(column_of(plain), schema, shared, fits_schema=False, key=key)
+
+    def _decode(self, data: bytes) -> tuple[Any, ActiveSchema | None]:
+        with Interruptible(data) as source:
+            found, schema = cbor2.load(source, max_depth=_CBOR_DEPTH_MAX), None
+            if _SCHEMA_KEY in found:
+                written = schema = ActiveSchema(found[_SCHEMA_KEY], self.schemas)
+            if _WRITER_KEY in found:
+                written = ActiveSchema(found[_WRITER_KEY], {STATE: self.schemas[STATE]})
+            encoding = self._tolerant if _TOLERANT_KEY in found else self._exact
+            if written.keeps_columns:
+                state = encoding.columns.unpack(found[encoding.key])
+            else:
+                state = encoding.form.typed(written.read(STATE, plain_of(found[encoding.key])))
+            if source.tell() < len(data):
+                share(state, cbor2.load(source))
+        return state, schema
+
+    def take(self, state: object, schema: ActiveSchema | None) -> bytes:
+        """Return a snapshot that restores exactly this object, or raise `ValueError`."""
+        arguments = state, schema, _shared_in(state), self._exact
+        return self._in_columns(*arguments) or self._in_row(*arguments, strict=False)
+
+    def take_as_it_is(self, state: object, schema: ActiveSchema | None, *, strict: bool) -> bytes:
+        """Like `take`, but keep the values that do not match their annotations."""
+        shared = _shared_in(state)
+        for encoding in (self._exact, self._tolerant):
+            if data := self._in_columns(state, schema, shared, encoding):
+                return data
+        with suppress(ValueError):
+            return self._in_row(state, schema, shared, self._exact, strict=strict)
+        return self._in_row(state, schema, shared, self._tolerant, strict=strict)
+
+    def _in_columns(
+        self,
+        state: object,
+        schema: ActiveSchema | None,
+        shared: list[list[Place]],
+        encoding: _Encoding,
+    ) -> bytes | None:
+        """Return None after an error: a single row may work, or else its error names the field."""
+        with suppress(Exception):
+            if column := _verified_column(state, schema, encoding):
+                data = self._encode(column, schema, shared, key=encoding.key)
+                if shared:
+                    _compare(state, self._decode(data)[0], shared)
+                return data
+        return None
+
+    def _in_row(
+        self,
+        state: object,
+        schema: ActiveSchema | None,
+        shared: list[list[Place]],
+        encoding: _Encoding,
+        *,
+        strict: bool,
+    ) -> bytes:
+        try:
+            data = self._encode_row(state, schema, shared, encoding, strict=strict)
+            copy, _ = self._decode(data)
+        except Untranslatable as error:
+            raise ValueError(
+                f"the older release could not read {error}: before the upgrade, commands must not "
+                f"change new fields (see `Moment.version`)"
+            ) from None
+        except Exception as error:
+            place = self._failing_field(state, encoding)
+            raise ValueError(f"{place} cannot be serialized and read back: {error}") from error
+        _compare(state, copy, shared)
+        return data
+
+    def _failing_field(self, state: object, encoding: _Encoding) -> str:
+        for name, kind in self._fields.items():
+            form = encoding.form_of(kind)
+            try:
+                form.typed(cbor2.loads(dumps(form.plain(getattr(state, name)))))
+            except Exception:  # noqa: BLE001 - the caller reports the error
+                return f"its field `{name}`"
+        return "it"
+
+
+def _shared_in(state: object) -> list[list[Place]]:
+    return shared_places(state) if may_have_shared(state) else []
+
+
+def _verified_column(
+    state: object, schema: ActiveSchema | None, encoding: _Encoding
+) -> Column | None:
+    """Return the column of a state in the active schema; None if that needs rows."""
+    if schema is None:
+        return encoding.columns.pack(state)
+    return schema.write_column(encoding.columns.pack(state)) if schema.keeps_columns else None
+
+
+def with_number(number: int, snapshot: bytes) -> bytes:
+    """Add `Replicated.number` to a snapshot."""
+    return _NUMBER + number.to_bytes(8) + snapshot if number else snapshot
+
+
+def _split_number(data: bytes) -> tuple[int, bytes]:
+    return (int.from_bytes(data[1:9]), data[9:]) if data.startswith(_NUMBER) else (0, data)
+
+
+def plain_fields(snapshot: bytes) -> Any:
+    """Return the fields in a snapshot as the types of CBOR, without knowing their class."""
+    found = cbor2.loads(_split_number(snapshot)[1])
+    return plain_of(found.get(_TOLERANT_KEY) or found[_STATE_KEY])
+
+
+def _compare(state: object, copy: object, shared: list[list[Place]]) -> None:
+    """Raise `ValueError` unless the copy has the same values, and the same shared objects."""
+    if differ([state], [copy], DEPTH_MAX) and (found := difference(state, copy, DEPTH_MAX)):
+        raise ValueError(f"its field `{found[0][1:]:.80}` {found[1]}")
+    if shared and (kept := shared_places(copy)) != shared:
+        one, other, *_ = next(each for each in shared + kept if (each in kept) != (each in shared))
+        raise ValueError(
+            f"`{name_of(state, one)}` and `{name_of(state, other)}` would not be restored as "
+            f"one object: store it in one place, and its key in the other"
+        )
+
+
+def field_types(state: Any) -> dict[str, Any]:
+    """Return the annotated types of an object's fields."""
+    hints = model_types(type(state)) if is_model(type(state)) else get_type_hints(type(state))
+    return {name: hints.get(name, Any) for name in field_names(state.__class__) or ()}

@@ -1,0 +1,705 @@
+"""Turns an ordinary class with `@command` methods into a state machine.
+
+    @define
+    class Counter:
+        total: int = 0
+
+        @command
+        def add(self, number: int) -> int:
+            self.total += number
+            return self.total
+
+`Replicated(Counter())` is a `StateMachine` like any other, and `encode(Counter.add, 5)` a command
+for it; `open_replica` uses both. The methods must be deterministic: they may use their
+arguments and the state, but no clock, randomness or file. A method that needs the time or a unique
+number takes a `Moment`.
+
+**The snapshot** is the fields of the class (attrs or dataclass), by name. A field whose value has
+commands of its own is a part of the machine: in the log they are called `field.command`.
+
+**Releases.** Everything is written in the schema that the cluster has recorded (see
+`quorum._objects.active_schema`). A new version calls the methods marked with `@migration`.
+
+**Numbers.** Calls share log entries, so `Moment.index` counts the calls. It counts all of them, or
+else adding a `Moment` to one command would change the numbers of the others. Numbering begins with
+an entry. Calls before that entry get their log index, as they did in the logs that 0.5 has written.
+
+**A log entry with an unknown command or value** is never skipped, because this replica would
+diverge. The server takes the leader's state instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import copy, deepcopy
+from functools import cached_property, lru_cache, partial
+from math import inf
+from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
+
+import cbor2
+
+from quorum._core.messages import Entries, Index
+from quorum._machine.code_identity import declared_release, identity_of, is_own
+from quorum._machine.command_code import CommandCode, UnreadableCall
+from quorum._machine.local_errors import raise_if_local
+from quorum._machine.sessions import Sessions
+from quorum._machine.state_machine import (
+    VERSION_ENTRY,
+    Failed,
+    Results,
+    StateMachine,
+    WithoutResult,
+)
+from quorum._objects.active_schema import (
+    PARSED_MAX,
+    STATE,
+    UNTIL_ALL,
+    ActiveSchema,
+    encode_schemas,
+    needed_by_data,
+    release_of,
+    result_key,
+)
+from quorum._objects.batch_format import split_calls
+from quorum._objects.commands import (
+    ARGUMENT_DEPTH_MAX,
+    CommandMethod,
+    NotUpgraded,
+    Path,
+    command_of,
+    marked,
+)
+from quorum._objects.everyday_values import protect_defaultdicts
+from quorum._objects.failures import failure_of
+from quorum._objects.guarded import (
+    ATTACHMENT,
+    WHILE_OPEN,
+    Call,
+    Guarded,
+    admitted,
+    check_call,
+    is_open,
+    run_as,
+    split_credential,
+    with_credential,
+)
+from quorum._objects.listeners import Listener
+from quorum._objects.migrations import migrations_of
+from quorum._objects.object_graph import field_names, has_more_values, records_in
+from quorum._objects.object_snapshot import ObjectSnapshots, field_types, with_number
+from quorum._objects.other_releases import OtherReleases
+from quorum._objects.records import types_in
+from quorum._objects.running import IN_QUERY, NOW, Moment, Running, context_of
+from quorum._objects.table import check_rows, outside_tables
+from quorum._objects.topics import APPLICATION, EVERYTHING, Topic
+from quorum._objects.transactions import in_transaction
+from quorum._objects.translation import Untranslatable
+from quorum.errors import ConfigError, Denied, MachineTooOld
+
+S = TypeVar("S")
+R = TypeVar("R")
+
+INLINE_VALUES_MAX = 4000
+"""A state of more values is serialized outside the event loop, so that heartbeats continue."""
+
+NUMBERING = "the numbered calls of quorumkit 0.5 or later"
+"""The name in the entry that begins the numbering. Stored logs have it, so it never changes."""
+
+_DIGEST_FORMAT = b"columns"
+"""Tells our digests from those of rows, which quorumkit 0.5 has recorded in its directories."""
+
+_ENVELOPE_DEPTH = 8
+"""Levels that the encoding of a call may add to those of its arguments."""
+
+_load_call = partial(cbor2.loads, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH)
+
+
+class Write(NamedTuple):
+    """A call of a command before it is encoded: the arguments of `Replicated.encode_call`."""
+
+    path: Path
+    command: CommandMethod
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    caller: str = ""
+
+
+class _Found(NamedTuple):
+    """A command of the object, or of one of its parts."""
+
+    path: Path
+    command: CommandMethod
+    attribute: str
+    """The name under which the class has the method, with all its decorators."""
+
+
+class Replicated(StateMachine, Generic[S]):
+    """A `StateMachine` that applies commands by calling the methods of an object."""
+
+    def __init__(self, state: S, *, call_bytes_max: float = inf) -> None:
+        """Wrap an object in its initial state. No schema makes a call exceed `call_bytes_max`.
+
+        Raises:
+            ConfigError: it has no commands, or no fields, or a value in it cannot be serialized.
+
+        """
+        if not _has_fields(state):
+            raise ConfigError(
+                f"{state!r:.100} has no fields to make a snapshot of: give an object "
+                f"of an attrs class, a dataclass or a pydantic model"
+            )
+        protect_defaultdicts(state)
+        self.state: S = state
+        """The object, for reading. Restoring a snapshot replaces it with a new object."""
+        self._initial = state
+        self.changes = 0
+        """Counts the commands, migrations and snapshots that have reached the object here."""
+        self.listeners: set[Listener] = set()
+        """They hear what each run of commands has changed."""
+        self.attachment: object = None
+        """See `Replica.attach`."""
+        self._changed: set[Topic] = set()
+        self.state_type = _generic_class(state)
+        """The object's class with its type arguments, which a restored object does not know."""
+        self.active = 1
+        """The cluster's version at the last applied entry."""
+        self.schema: ActiveSchema | None = None
+        """The schema that the cluster has recorded; None until a version's first command."""
+        self.number = 0
+        """The `Moment.index` of the last call; 0 until the entry with `NUMBERING`."""
+        self._term = 0
+        self._former: ActiveSchema | None = None
+        self.in_thread = getattr(type(state), "in_thread", False) is True
+        self.call_bytes_max = call_bytes_max
+        self._commands = _commands(state, (), self.state_type)
+        if not self._commands:
+            raise ConfigError(
+                f"{type(state).__name__} has no commands: mark methods with `@command`"
+            )
+        schemas = {}
+        for name, (_, command, _) in self._commands.items():
+            command.check()
+            schemas[name] = command.arguments_schema
+            schemas[result_key(name)] = command.result_schema
+        self._snapshots = ObjectSnapshots(state, self.state_type, schemas)
+        check_rows(self.state_type)
+        self.is_guarded = _is_guarded(state)
+        self.schemas = self._snapshots.schemas
+        """The schemas of this release."""
+        self._encoded_schemas = encode_schemas(self.schemas)
+        self._parse_schemas = lru_cache(PARSED_MAX)(partial(ActiveSchema, own=self.schemas))
+        self.migrations = list(_migrations(state, ()))
+        """The version, path and method of each migration, in the order in which they run."""
+        self.other_releases = OtherReleases({name: schemas[name] for name in self._commands})
+        self.command_code = self._describe_code()
+        # A rehearsal proves something only about the migrations that ran in it.
+        migrations = self.command_code.identity if self.migrations else None
+        self.release = release_of(self.schemas, [NUMBERING, migrations])
+        self.version = max(
+            [found.command.version for found in self._commands.values()]
+            + [version for version, _, _ in self.migrations]
+        )
+
+    def encode_call(
+        self,
+        path: Path,
+        command: CommandMethod,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        caller: str = "",
+    ) -> bytes:
+        """Encode a call that every server can apply, or raise `NotUpgraded`.
+
+        While `schema` is None, the caller must first make sure that this replica is up to date.
+        Otherwise the cluster may already have recorded a schema that this replica does not know.
+        """
+        name, plain = command.name_at(path), command.plain_arguments(args, kwargs)
+        return with_credential(caller, self._encode_plain(name, command, plain))
+
+    def _encode_plain(self, name: str, command: CommandMethod, plain: dict[str, Any]) -> bytes:
+        schema = self.schema  # read it once, because the machine's thread may replace it
+        if schema is None:
+            return self._with_schemas(name, plain) or cbor2.dumps([name, plain])
+        if name not in schema:
+            raise NotUpgraded(f"{command} is new in this release; {UNTIL_ALL}")
+        try:
+            translated = schema.write(name, plain)
+        except Untranslatable as error:
+            raise NotUpgraded(
+                f"{error} for {command} is new in this release; {UNTIL_ALL}"
+            ) from None
+        if refusal := self.other_releases.refusal(name, plain):
+            raise NotUpgraded(refusal)
+        if not schema.is_own and name in schema.self_described:
+            return self._with_schemas(name, plain) or cbor2.dumps([name, translated])
+        return cbor2.dumps([name, translated])
+
+    def _with_schemas(self, name: str, plain: dict[str, Any]) -> bytes | None:
+        """Encode a call together with the schemas of this release; None if that is too large."""
+        call = cbor2.dumps([name, plain, self._encoded_schemas])
+        return call if len(call) <= self.call_bytes_max else None
+
+    def encode_schema(self, *, numbering: bool = False) -> bytes:
+        """Encode an entry that records this release's schema, and may begin the numbering too."""
+        return cbor2.dumps([NUMBERING if numbering else "", {}, self._encoded_schemas])
+
+    def encode_numbering(self) -> bytes:
+        """Encode an entry that only begins the numbering of calls."""
+        return cbor2.dumps([NUMBERING, {}])
+
+    def look(self, question: Callable[[S], R]) -> R:
+        """Call a function that reads the object."""
+        token, attached = IN_QUERY.set(True), ATTACHMENT.set(self.attachment)
+        try:
+            return question(self.state)
+        finally:
+            ATTACHMENT.reset(attached)
+            IN_QUERY.reset(token)
+
+    def check_write(self, write: Write, host: str = "") -> None:
+        """Raise `Denied` unless the guarded object, as it is now, allows this call."""
+        found = self._commands[write.command.name_at(write.path)]
+        arguments = write.command.bind(write.args, write.kwargs)
+        call = self._call_of(found, write.caller, arguments, NOW, host)
+        self.look(lambda _state: check_call(call))
+
+    def allow_while_open(self, write: Write, host: str = "") -> Write | None:
+        """Return a write that needs no read barrier, if the object checks nobody and allows it."""
+        if self.in_thread or not is_open(self.state):
+            return None
+        try:
+            self.check_write(write, host)
+        except Denied:  # this state may be out of date
+            return None
+        return Write(write.path, write.command, write.args, write.kwargs, WHILE_OPEN + write.caller)
+
+    def holds(self, target: object) -> bool:
+        """Return whether this is the object or one of its parts, now or before a snapshot."""
+        states = (self.state, self._initial)
+        return any(part_of(state, path) is target for state in states for path in self.paths)
+
+    def find(self, path: Path, method: Callable[..., Any]) -> CommandMethod:
+        """Return the command for `method` of the object at this field path.
+
+        If the object's class overrides the method, return the override.
+
+        Raises:
+            TypeError: the object has no such command: no server could apply it.
+
+        """
+        wanted = command_of(method)
+        found = self._commands.get(wanted.name_at(path))
+        if found is not None and found.command.method is wanted.method:
+            return found.command
+        kind = type(part_of(self.state, path))
+        if found is None or not _inherits(kind, wanted):
+            raise TypeError(
+                f"{wanted} is not a command of {kind.__name__}; if a field has it, ask that one, "
+                f"`replica.part(lambda it: it.field).do({wanted}, ...)`"
+            )
+        return found.command
+
+    def find_by_name(self, name: str) -> tuple[Path, CommandMethod]:
+        """Return the path and the command for a name in the log, or raise TypeError."""
+        if name not in self._commands:
+            kind = type(self.state).__name__
+            fields = [each for each in self.paths if ".".join((*each, name)) in self._commands]
+            text = f"{kind} has no command {name!r:.100}"
+            if fields:
+                text += f", but a field has: use `part(lambda it: it.{'.'.join(fields[0])})`"
+            raise TypeError(f"{text}. If a new release adds it, all servers must run that first")
+        return self._commands[name][:2]
+
+    @property
+    def command_names(self) -> set[str]:
+        """The names of all commands in the log."""
+        return set(self._commands)
+
+    @cached_property
+    def paths(self) -> list[Path]:
+        """The paths of the object itself and of all its parts that have or contain commands.
+
+        A field whose class has no data is a part too, because it can only be there for its queries.
+        """
+        paths = [found.path for found in self._commands.values()]
+        paths += [
+            (name,)
+            for name in field_names(type(self._initial)) or ()
+            if field_names(type(getattr(self._initial, name, None))) == ()
+        ]
+        return sorted({(), *(path[: end + 1] for path in paths for end in range(len(path)))})
+
+    @property
+    def uses_moments(self) -> bool:
+        """True if a command takes a `Moment`, so that the state may depend on the time."""
+        parts = (type(part_of(self._initial, path)) for path in self.paths)
+        kinds = (get_origin(kind) or kind for kind in types_in(self.state_type, *parts))
+        records = (
+            kind for kind in kinds if isinstance(kind, type) and field_names(kind) is not None
+        )
+        return any(each.moment for kind in records for each in _marked_methods(kind).values())
+
+    @property
+    def is_active(self) -> bool:
+        """True if the cluster uses the version and the schemas of this release."""
+        schema = self.schema
+        return schema is not None and self.active == self.version and schema.is_current
+
+    @property
+    def is_new(self) -> bool:
+        """True if the cluster has applied no command, as far as this replica knows."""
+        return self.schema is None and self.active == 1
+
+    # The state machine.
+
+    def upgrade(self, version: int) -> None:
+        """Switch to a version. The next command records the schema of the new version."""
+        if version != self.active:
+            self._former = self.schema or self._former
+            self.active, self.schema = version, None
+
+    def migrate(self, version: int) -> None:
+        """See `StateMachine.migrate`."""
+        self.changes += 1
+        # Before the numbering, the entry may be one that 0.5 has applied without a `Moment`.
+        index, stamp = VERSION_ENTRY.get() if self.number else (0, 0)
+        self._migrate(self.state, self._next_moment(index, stamp), version)
+        self._announce({EVERYTHING})
+
+    def rehearsal(self, version: int) -> Callable[[], None] | None:
+        """See `StateMachine.rehearsal`."""
+        if any(self.active < due <= version for due, _, _ in self.migrations):
+            return partial(self._rehearse, version)
+        return None
+
+    def _rehearse(self, version: int) -> None:
+        """Migrate a copy of the object, and verify that a snapshot can hold the result."""
+        state = deepcopy(self.state)
+        for each in range(self.active + 1, version + 1):
+            self._migrate(state, Moment(self.number + each - self.active, 0.0, each), each)
+        self._snapshots.take(state, None)
+
+    def _migrate(self, state: S, moment: Moment, version: int) -> None:
+        for due, path, method in self.migrations:
+            if due == version:
+                context_of(Running(moment)).run(method, part_of(state, path))
+
+    def after_recovery(self, index: Index, stamp: int) -> None:
+        """Call `_after_recovery(at)` of the object and of all objects in it.
+
+        The method may change a part that the release of the backup did not have, so that the state
+        no longer fits the recorded schema. The new cluster then records a schema of its own, as
+        after a bootstrap.
+        """
+        self.changes += 1
+        moment = self._next_moment(index, stamp)
+        for record in records_in(self.state):
+            if method := getattr(record, "_after_recovery", None):
+                context_of(Running(moment)).run(method, moment)
+        self._announce({EVERYTHING})
+        if self.schema is not None and not self._snapshots.fits(self.state, self.schema):
+            self.schema = None
+
+    def apply(self, entries: Entries) -> Sequence[Any]:
+        """Call the methods; return their results as bytes, and those of a batch as `Results`."""
+        indexes = range(entries.first, entries.last + 1)
+        results = list(
+            map(self._apply_entry, entries.payloads, indexes, entries.terms, entries.stamps)
+        )
+        self._announce(self._changed)
+        self._changed.clear()
+        return results
+
+    def snapshot(self) -> bytes:
+        """Encode the object's fields by name, and verify that they can be read back unchanged."""
+        # A state that does not fit the recorded schema is refused only while an upgrade to a higher
+        # version is pending. Without one, no snapshot might ever succeed again.
+        data = self._snapshots.take_as_it_is(
+            self.state, self.schema, strict=self.version > self.active
+        )
+        return with_number(self.number, data)
+
+    def state_digest(self) -> bytes:
+        """Encode the fields of the active schema, which all releases write alike."""
+        return self._snapshots.digest(self.state, self.schema)
+
+    def digest_with_trial(self) -> bytes:
+        """Return a byte that is 1 if `snapshot` would succeed, and then the `state_digest`."""
+        strict = self.version > self.active
+        return self._snapshots.digest_with_trial(self.state, self.schema, strict=strict)
+
+    @property
+    def digest_format(self) -> bytes:
+        """See `StateMachine.digest_format`. It has our schema unless all releases agree."""
+        if self.has_common_digest:
+            return _DIGEST_FORMAT
+        return _DIGEST_FORMAT + encode_schemas({STATE: self.schemas[STATE]})
+
+    @property
+    def has_common_digest(self) -> bool:
+        """True if all releases write equal digests.
+
+        They do not while no schema is recorded, or if this release drops stored values.
+        """
+        schema = self.schema
+        return schema is not None and not schema.drops_values
+
+    def is_large(self) -> bool:
+        """See `StateMachine.is_large`."""
+        return has_more_values(self.state, INLINE_VALUES_MAX)
+
+    def quick_copy(self) -> Replicated[S] | None:
+        """See `StateMachine.quick_copy`. There is one if nearly all of the state is in tables."""
+        rest = [value for value in outside_tables(self.state) if not _has_fields(value)]
+        if has_more_values(rest, INLINE_VALUES_MAX):
+            return None
+        other = copy(self)
+        try:
+            other.state = deepcopy(self.state)
+        except TypeError:  # an attribute that is no field, such as a lock, cannot be copied
+            return None
+        return other
+
+    def restore(self, snapshot: bytes) -> None:
+        """Replace the object with one that is decoded from a snapshot."""
+        self.restore_chunks(iter((snapshot,)))()
+
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """See `StateMachine.restore_chunks`."""
+        return partial(self._install, *self._snapshots.read(chunks))
+
+    # Helpers.
+
+    def _call_of(
+        self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment, host: str = ""
+    ) -> Call:
+        method = getattr(type(part_of(self.state, found.path)), found.attribute)
+        new = frozenset() if self.schema is None else self.schema.new_fields
+        return Call(
+            caller, found.path, method, arguments, self.state, True, at, host, self._term, 0, new
+        )
+
+    def _announce(self, topics: set[Topic]) -> None:
+        for listener in self.listeners:
+            listener.hear(topics, self.state)
+
+    def _describe_code(self) -> CommandCode:
+        return CommandCode(
+            identity_of_object(self._initial),
+            self._calls_own_code,
+            # The parts of a `Guarded` object reach it by `current_call`, and may call its methods.
+            has_triggers=isinstance(self._initial, Guarded),
+            schemas=self.other_releases.pack_own(),
+            on_member_schemas=self.other_releases.update,
+        )
+
+    def _calls_own_code(self, payload: bytes) -> bool:
+        try:
+            calls = map(split_credential, filter(None, split_calls(payload) or [payload]))
+            names = {call[0] for _caller, call in calls}
+            paths = [self._commands[name].path for name in names - {"", NUMBERING}]
+        except (cbor2.CBORDecodeError, LookupError, TypeError):
+            return True
+        return any(is_own(type(part_of(self._initial, path))) for path in paths)
+
+    def _next_moment(self, index: Index, stamp: int) -> Moment:
+        if self.number:
+            index = self.number = max(index, self.number + 1)
+        return Moment(index, stamp / 1000, self.active)
+
+    def _install(self, state: S, schema: ActiveSchema | None, number: int) -> None:
+        self.state, self.schema, self._former, self.number = state, schema, None, number
+        self._announce({EVERYTHING})
+        self.changes += 1
+
+    def _record_schema(self, data: bytes, *, replace: bool) -> ActiveSchema:
+        """Parse the schema that an entry carries, and make it the active one if that is due.
+
+        That is so for an entry of `encode_schema` (`replace`), and for the first command of a
+        version.
+        """
+        schema = self._parse_schemas(data)
+        if replace or self.schema is None:
+            schema.check_follows(self.schema or self._former)
+            if not self.changes and schema.changes(STATE):
+                self.state = self._snapshots.with_recorded_defaults(self.state, schema)
+                self._announce({EVERYTHING})
+            self.changes += 1
+            self.schema, self._former = schema, None
+        return schema
+
+    def _encode_result(
+        self, name: str, command: CommandMethod, result: Any
+    ) -> bytes | WithoutResult:
+        """Encode a result in the active schema if possible, since sessions store it."""
+        try:
+            # A replay must give the results of 0.5, which labelled none before the numbering.
+            data = command.encode_answer(result) if self.number else command.encode_result(result)
+        except TypeError:
+            # The error's text may differ between replicas, so it is not in the result.
+            return WithoutResult(
+                f"the result of {command}, of type {type(result).__name__}, cannot be serialized "
+                f"unchanged: return what its annotation says, or correct the annotation"
+            )
+        if self.schema is not None and not self.schema.is_own:
+            return command.translated(result, data, partial(self.schema.write_result, name))
+        return data
+
+    def _read_call(
+        self, name: str, plain: dict[str, Any], schema: ActiveSchema | None, index: Index
+    ) -> tuple[_Found, dict[str, Any]]:
+        """Return the command and the arguments of a logged call, or raise `UnreadableCall`."""
+        try:
+            if (found := self._commands.get(name)) is not None:
+                plain = plain if schema is None else schema.read(name, plain)
+                return found, found.command.arguments(plain)
+            why = (
+                f"entry {index} asks for {name!r}, which {type(self.state).__name__} does not "
+                f"have (a renamed method can keep its old name with `@command(name={name!r})`)"
+            )
+        except Untranslatable as error:
+            call, hidden = f"the call of {name!r} in entry {index}", error.without_values()
+            why = needed_by_data(hidden, call)
+            if error.place == f".{error.field}" and not error.is_absent:
+                why = f"{call} has the argument `{error.field}`, which it now lacks"
+        except Exception as error:  # noqa: BLE001 - its text may quote the arguments
+            raise_if_local(error)
+            why = (
+                f"entry {index} asks for {self._commands[name].command} with arguments that it "
+                f"does not take ({type(error).__name__})"
+            )
+        raise UnreadableCall.because(why)
+
+    def _apply_entry(self, payload: bytes, index: Index, term: int, stamp: int) -> Any:
+        self._term = term
+        calls = split_calls(payload)
+        if calls is None:
+            return self._apply(payload, index, stamp)
+        return Results([self._apply(call, index, stamp) if call else None for call in calls])
+
+    def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
+        """Apply one of the calls of an entry."""
+        try:
+            caller, (name, plain, *carried) = split_credential(payload, _load_call)
+            replace = name in ("", NUMBERING)
+            schema = self._record_schema(*carried, replace=replace) if carried else self.schema
+        except MachineTooOld:
+            raise
+        except Exception as error:  # noqa: BLE001 - not made by `encode`, as every replica sees
+            raise_if_local(error)
+            name = plain = schema = None
+        if not (isinstance(name, str) and isinstance(plain, dict)):
+            return Failed("this is not an encoded method call: use `Replica.do`")
+        if name == NUMBERING:
+            self.number = max(self.number, index)
+            return b""
+        if carried and not name:  # an entry of `encode_schema` calls no command
+            return b""
+        self.changes += 1
+        found, arguments = self._read_call(name, plain, schema, index)
+        moment, command = self._next_moment(index, stamp), found.command
+        if command.moment is not None:
+            arguments[command.moment] = moment
+        encode_result = partial(self._encode_result, name, command)
+        changed = self._changed if self.listeners else None
+        context = context_of(Running(moment, len(payload), encode_result, changed))
+        try:
+            result = context.run(self._run, found, caller, arguments, moment)
+        except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
+            return failure_of(error)
+        return encode_result(result)
+
+    def _run(self, found: _Found, caller: str, arguments: dict[str, Any], at: Moment) -> Any:
+        part = part_of(self.state, found.path)
+        if self.listeners and not type(part).__module__.startswith("quorum."):
+            self._changed.add(APPLICATION)
+        method = getattr(part, found.attribute)
+        if self.is_guarded:
+            call = self._call_of(found, admitted(self.state, caller), arguments, at)
+            method = partial(run_as, call, method)
+        # The command is a transaction by itself, but a decorator around it may raise, too.
+        return in_transaction(method, **arguments)
+
+
+def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:
+    """Return the state machine for an object with commands. Its `machine` is a `Replicated`."""
+    return Sessions(Replicated(state, call_bytes_max=call_bytes_max), **limits)
+
+
+def identity_of_object(state: object) -> int:
+    """Return the identity of the code of an object and of its parts; see `identity_of`."""
+    if declared_release(type(state)) is not None:
+        return identity_of([type(state)])
+    parts = [state]
+    for part in parts:  # the list grows meanwhile
+        values = (getattr(part, name) for name in field_names(part.__class__) or ())
+        parts += filter(_has_fields, values)
+    kinds = set(map(type, parts))
+    has_code = any(
+        _marked_methods(kind) or any(migrations_of(kind)) for kind in filter(is_own, kinds)
+    )
+    return identity_of(kinds) if has_code else 0
+
+
+def part_of(state: Any, path: Path) -> Any:
+    """Return the object at this field path."""
+    for name in path:
+        state = getattr(state, name)
+    return state
+
+
+def _is_guarded(state: object) -> bool:
+    """Raise `ConfigError` for a guarded part, whose rules nobody would ask."""
+    for part in outside_tables(state):
+        if isinstance(part, Guarded) and part is not state:
+            raise ConfigError(
+                f"{type(part).__name__} is only a field, so it cannot check its callers: derive "
+                f"{type(state).__name__} from `Guarded` instead"
+            )
+    return isinstance(state, Guarded)
+
+
+def _inherits(kind: type, wanted: CommandMethod) -> bool:
+    return any(marked(each) is wanted for base in kind.__mro__ for each in vars(base).values())
+
+
+def _has_fields(state: Any) -> bool:
+    return field_names(state.__class__) is not None
+
+
+def _generic_class(state: object) -> Any:
+    """Return the object's class, with its type arguments unless slots have dropped them."""
+    return getattr(state, "__orig_class__", type(state))
+
+
+def _commands(state: object, path: Path, annotation: Any) -> dict[str, _Found]:
+    """All commands of an object and its parts, by their names in the log."""
+    found: dict[str, _Found] = {}
+    kind: Any = type(state)
+    held: dict[Any, Any] = {}
+    if get_origin(annotation) is kind:
+        held = dict(zip(kind.__parameters__, get_args(annotation), strict=True))
+    for attribute, command in _marked_methods(kind).items():
+        name = ".".join((*path, command.name))
+        if name in found:
+            raise ConfigError(f"{found[name].command} and {command} are both called {name!r}")
+        own = held if attribute in vars(kind) else {}  # a base class has its own type variables
+        found[name] = _Found(path, command.of(own) if own else command, attribute)
+    for name, hint in field_types(state).items():
+        part = getattr(state, name)
+        if _has_fields(part):
+            found |= _commands(part, (*path, name), hint)
+    return found
+
+
+def _marked_methods(kind: type) -> dict[str, CommandMethod]:
+    """Return the commands of a class, by the names of their methods."""
+    return {name: found for name in dir(kind) if (found := marked(getattr(kind, name, None)))}
+
+
+def _migrations(state: Any, path: Path) -> Iterator[tuple[int, Path, Callable[[Any], None]]]:
+    """Yield the migrations of an object's parts, and then its own."""
+    for name in field_names(state.__class__) or ():
+        yield from _migrations(getattr(state, name), (*path, name))
+    for version, method in migrations_of(type(state)) if not path or _has_fields(state) else ():
+        yield version, path, method

@@ -1,0 +1,86 @@
+"""Tells the code of a replicated object whether a command or a query is running.
+
+When one command calls another, the inner one gets its `Moment` from here. If application code calls
+a command directly, on an object that a server holds, the call is refused: the change would not be
+in the log, so the other servers would never see it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from contextvars import Context, ContextVar
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from quorum._core.messages import Index
+
+
+@attrs.frozen
+class Moment:
+    """The number and the time of a command.
+
+    It is the same on every replica. A parameter of this type is filled in when the command is
+    applied, and also when another command calls it:
+
+        def acquire(self, owner: str, at: Moment = NOW) -> int: ...
+
+    The default satisfies type checkers, and tests that call the method themselves.
+    """
+
+    index: Index = 0
+    """The number of the call, which is unique and increasing. It is at least the log index, and
+    higher if calls have shared log entries. Commands that a command calls get its number."""
+    time: float = 0.0
+    """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
+    there is no leader."""
+    version: int = 1
+    """The version that the cluster uses, which is that of the last `@migration` that has run."""
+
+
+NOW: Final = Moment()
+"""The default value for `Moment` parameters."""
+
+
+class Running(NamedTuple):
+    """The command that is being applied. Its sizes are equal on all servers, in any release."""
+
+    moment: Moment
+    call_bytes: int = 0
+    """The size of the call in the log."""
+    encode_result: Callable[[Any], object] = lambda _result: None
+    """Encodes a result in the active schema. It returns no bytes object if that is impossible."""
+    changed: set[Hashable] | None = None
+    """Gets the topics that the command changes. None if no watch needs them."""
+
+
+RUNNING: ContextVar[Running | None] = ContextVar("running", default=None)
+
+IN_QUERY: ContextVar[bool] = ContextVar("in_query", default=False)
+"""True while a query reads the object, which it must not change."""
+
+_SERVERS: Final[list[Callable[[object], bool]]] = []
+"""For each server in this process, a function that recognizes its object and the parts of that."""
+
+
+def context_of(running: Running) -> Context:
+    """Return the context of a command. It hides the process's variables, such as `decimal`'s."""
+    context = Context()
+    context.run(RUNNING.set, running)
+    return context
+
+
+@contextmanager
+def serving(holds: Callable[[object], bool]) -> Iterator[None]:
+    """Within the block, refuse direct calls of commands on the objects that `holds` recognizes."""
+    _SERVERS.append(holds)
+    try:
+        yield
+    finally:
+        _SERVERS.remove(holds)
+
+
+def is_served(target: object) -> bool:
+    """Return whether a server in this process holds this object."""
+    return any(holds(target) for holds in tuple(_SERVERS))  # other threads start and stop servers

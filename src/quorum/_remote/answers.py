@@ -1,0 +1,57 @@
+"""Sends the answers to a batch in parts, so that a large or slow answer does not delay the rest."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from quorum._calls.batches import BATCH_BYTES_MAX
+from quorum._remote import protocol
+from quorum._trio.counters import CallMeter
+
+
+class Answers:
+    """The answers to one batch; see `protocol`."""
+
+    def __init__(
+        self, number: int, send: Callable[[bytes], Awaitable[None]], meter: CallMeter
+    ) -> None:
+        self._number, self._send, self._meter = number, send, meter
+        self.clock = trio.lowlevel.current_clock().current_time
+        self._began = self.clock()
+        self.rest: list[tuple[int, Any]] = []
+        """The answers that are not sent yet, with their positions."""
+        self._size = 0
+
+    async def add(self, position: int, answer: bytes | Exception | None) -> None:
+        """Add an answer. If it is too large for any message, its call gets that error."""
+        plain = protocol.fields_of(answer) if isinstance(answer, Exception) else answer
+        size = sum(map(len, plain)) if isinstance(plain, list) else len(plain or b"")
+        if size > BATCH_BYTES_MAX:
+            try:
+                await self._send(protocol.pack(self._number, protocol.PART, [(position, plain)]))
+            except ValueError as error:
+                await self.add(position, error)
+                return
+        else:
+            if self._size + size > BATCH_BYTES_MAX:
+                await self.flush()
+            self.rest.append((position, plain))
+            self._size += size
+        if answer is not None:
+            failure = None if isinstance(answer, bytes) else answer
+            self._meter.record(self.clock() - self._began, failure)
+
+    def count_failure(self, calls: list[bytes], error: Exception) -> None:
+        """Count an error of the whole batch for each of its calls."""
+        for _ in filter(None, calls):
+            self._meter.record(self.clock() - self._began, error)
+
+    async def flush(self) -> None:
+        """Send the answers so far."""
+        if self.rest:
+            part = protocol.pack(self._number, protocol.PART, self.rest)
+            self.rest, self._size = [], 0
+            await self._send(part)

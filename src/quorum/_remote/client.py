@@ -1,0 +1,544 @@
+"""A client of a replicated object that is not a cluster member.
+
+async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
+    await counter.do(Counter.add, 5)
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from functools import partial
+from logging import WARNING
+from pathlib import Path as FilePath
+from random import Random
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
+
+import cbor2
+import trio
+from attrs import define, field, frozen
+
+from quorum._calls.undo import Claim, Claims
+from quorum._core.messages import Index, Members, NodeId, Term
+from quorum._log import log_event
+from quorum._objects.as_json import SHOW
+from quorum._objects.commands import CommandMethod, Path, command_of
+from quorum._objects.guarded import with_credential
+from quorum._objects.immutable import LastAnswers
+from quorum._objects.large_results import digest_of_answer
+from quorum._remote.core.choice import LockedOut
+from quorum._remote.core.client import ClientCore
+from quorum._remote.core.cluster import KnownCluster, Servers, View
+from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
+from quorum._remote.drivers.base import ClientDriver
+from quorum._remote.drivers.on_trio import TrioDriver, open_driver
+from quorum._remote.greetings import ask_greeting
+from quorum._remote.methods import describe, describe_query
+from quorum._remote.protocol import AGE
+from quorum._trio.backup_file import write_backup
+from quorum.codec import unpack_mark
+from quorum.errors import (
+    AppliedWithoutResult,
+    ClusterRecovered,
+    ConfigError,
+    ProposalError,
+    ProtocolError,
+    Unavailable,
+)
+from quorum.net._tls import BaseTls, Tls, choose_tls
+from quorum.storage._disk import Disk
+from quorumkit._addresses import address_list
+from quorumkit._dialler.on_trio import OpenStream
+from quorumkit._errors import reason_of
+from quorumkit._system import is_uwsgi_master, require_trio
+
+P = ParamSpec("P")
+R = TypeVar("R")
+if TYPE_CHECKING:  # with the default, a client that was not given its class takes any command
+    import typing_extensions
+
+    S = typing_extensions.TypeVar("S", default=Any)
+else:
+    S = TypeVar("S")
+
+TIMEOUT: Final = 15.0
+"""The default timeout of a call in seconds."""
+
+READY_SECONDS: Final = 2.0
+"""A server that does not answer `is_ready` within this time counts as not ready."""
+
+SERVERS_VARIABLE: Final = "QUORUM_SERVERS"
+TLS_VARIABLES: Final = ("QUORUM_TLS_CERTIFICATE", "QUORUM_TLS_KEY", "QUORUM_TLS_AUTHORITY")
+"""`quorum serve` sets these for its application, where `connect()` reads them."""
+
+
+@frozen
+class Status:
+    """The cluster as seen by a server that is in contact with the majority."""
+
+    leader: NodeId | None
+    term: Term
+    members: Members
+
+
+@define(eq=False)
+class OpenClient:
+    """The state that a client shares with its parts, and with its facade for asyncio or threads."""
+
+    servers: Servers
+    state_type: Any
+    tls: BaseTls | None
+    timeout: float
+    open_stream: OpenStream | None
+    cluster: KnownCluster
+    random: Random | None = None
+    view: View = field(factory=View)
+    last_answers: LastAnswers = field(factory=LastAnswers)
+    driver: TrioDriver = field(init=False)
+    claims: Claims = field(init=False)
+    direct_driver: ClientDriver | None = None
+    """The driver with which a facade makes its calls outside the trio thread."""
+
+    def new_core(self) -> ClientCore:
+        """Return the core for a driver."""
+        random = self.random or Random()
+        return ClientCore(
+            self.cluster, self.tls, self.timeout, random, stays_connected=not is_uwsgi_master()
+        )
+
+    def call(self, operation: str, *arguments: object) -> RemoteCall[Any]:
+        """Return a call that sends these plain values, and returns the server's raw answer."""
+        return RemoteCall(operation, arguments, lambda answer: answer, self.view)
+
+    def connect_again(self) -> AbstractAsyncContextManager[Client]:
+        """Return another client with the same settings, for a forked process."""
+        return connect(
+            self.servers,
+            self.state_type,
+            tls=self.tls,
+            timeout=self.timeout,
+            open_stream=self.open_stream,
+        )
+
+
+class Client(Generic[S]):
+    """A connection to a replicated object, or to a part of one. `connect` creates it.
+
+    Any task may use it. Calls go to one server, soon the leader, and are repeated at the others if
+    that one fails.
+    After the timeout of `connect` they raise `Unavailable`, or `Indeterminate` if a write is in
+    doubt. After its block they raise `Stopped`.
+    The first call after a restore or a recovery of the cluster raises `ClusterRecovered`.
+    """
+
+    def __init__(
+        self, shared: OpenClient, path: Path = (), *, patient: bool = False, token: str = ""
+    ) -> None:
+        self._shared, self._path, self._patient, self._token = shared, path, patient, token
+
+    async def do(
+        self, command: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Apply a command exactly once on every server, and return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later.
+
+        Raises:
+            TypeError, ValueError: the cluster cannot take this command or these arguments.
+            CommandFailed: the method raised an exception, whose class the error has, too.
+            AppliedWithoutResult: it was applied, but its result cannot be sent.
+            Unavailable: it timed out, and nothing was written.
+            Indeterminate: it timed out, and may have been applied, or may yet be.
+
+        """
+        return await self._shared.driver.run(self._write(command, args, kwargs))
+
+    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
+        command_of(command)  # raises if it is not marked
+        known = describe(self._shared.state_type, self._path, command)
+        data = with_credential(self._token, known.encode_request(self._path, args, kwargs))
+        call = RemoteCall(WRITE, data, partial(_result_of_write, known), self._shared.view, known)
+        call.is_patient = self._patient
+        return call
+
+    async def do_or_undo(
+        self,
+        act: Callable[[Client[S]], Awaitable[R]],
+        undo: Callable[[Client[S], R], Awaitable[object]],
+    ) -> R:
+        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+
+        Use this for a command that takes something. Both functions run in trio, get a client whose
+        `do` has no timeout, and continue in the background after the caller has given up.
+        """
+        return await self._claim(act, undo).wait()
+
+    async def read(
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Call a method that changes nothing on a server, and return its result (linearizable).
+
+        Raises:
+            TypeError: `query` is not a public method of the class. A lambda cannot be sent.
+            CommandFailed: the method raised an exception, whose class the error has, too.
+
+        """
+        return await self._shared.driver.run(self._read(query, args, kwargs))
+
+    async def look(
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Like `read`, but stale: one server answers from its own copy, also without a majority.
+
+        The result may lack acknowledged writes, and be older than an earlier one from another
+        server.
+        """
+        result, _age = await self.look_with_age(query, *args, **kwargs)
+        return result
+
+    async def look_with_age(
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R, float]:
+        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+
+        The age stays below about a second while the server reaches a majority, and grows otherwise.
+        It is infinite if it is unknown, as after a restart without a majority.
+        """
+        return await self._shared.driver.run(self._look(query, args, kwargs))
+
+    def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
+        known, data = self._encode_query(query, args, kwargs)
+        decode = partial(self._shared.last_answers.decode, data, known.client_result)
+        return RemoteCall(READ, data, decode, self._shared.view)
+
+    def _look(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[tuple[R, float]]:
+        known, data = self._encode_query(query, args, kwargs)
+        decode = partial(self._shared.last_answers.decode, data, known.client_result)
+        call = RemoteCall(READ, data, partial(_result_with_age, decode), self._shared.view)
+        call.is_stale = True
+        return call
+
+    def watch(
+        self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncWatch[R]:
+        """Iterate over the results of `read`: the current one, and each later one that differs.
+
+        Of several quick changes only the last may be seen. The watch waits through any outage,
+        during which its `connected` is false. Results never go back in time, also if the server
+        changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
+        only if the servers refuse this client, as they do for a wrong secret.
+        """
+        return AsyncWatch(*self._encode_query(query, args, kwargs), self._shared.driver.run)
+
+    def _encode_query(
+        self, query: Callable[..., R], args: Any, kwargs: Any
+    ) -> tuple[CommandMethod, bytes]:
+        known = describe_query(self._shared.state_type, self._path, query)
+        return known, with_credential(self._token, known.encode_request(self._path, args, kwargs))
+
+    def with_token(self, token: str) -> Client[S]:
+        """Return a client that shows this token to a `Guarded` class, on the same connection.
+
+        Each of its methods raises `Denied` if the class does not allow the request.
+        """
+        return Client(self._shared, self._path, patient=self._patient, token=token)
+
+    def part(self, choose: Callable[[S], R]) -> Client[R]:
+        """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
+        chosen = choose(cast("S", _Fields(self._path)))
+        if not isinstance(chosen, _Fields):
+            raise TypeError("`part` needs a function that returns a field of its argument")
+        return Client(self._shared, chosen(), patient=self._patient, token=self._token)
+
+    async def status(self) -> Status:
+        """Return the leader and the members."""
+        leader, term, members = await self._ask("status")
+        status = Status(leader, term, Members.from_bytes(members))
+        self._shared.cluster.learn(status.members)
+        return status
+
+    async def is_ready(self) -> bool:
+        """Return whether a server that was given to `connect` is ready; see `Server.is_ready`.
+
+        Under `quorum serve ... -- COMMAND` that is this machine's server, so answer a readiness
+        probe with this. Other calls would also succeed through the other machines.
+        """
+        shared, cluster = self._shared, self._shared.cluster
+        cluster.refresh()
+        for address in cluster.given:
+            with trio.move_on_after(READY_SECONDS):
+                greeting = await ask_greeting(address, cluster, shared.tls, shared.open_stream)
+                if not isinstance(greeting, str) and not greeting.why_not_ready:
+                    return True
+        return False
+
+    async def add_member(self, name: NodeId, address: str) -> Index:
+        """Add a server at `host:port` as a learner, and return the index of the change.
+
+        It becomes a voter once it has caught up. The errors are those of `Server.add_member`.
+        """
+        return await self._change("", name, address)
+
+    async def remove_member(self, name: NodeId) -> Index:
+        """Remove a server from the cluster for good, and return the index of the change.
+
+        Its vote no longer counts when this returns. The errors are those of `Server.remove_member`.
+        """
+        return await self._change(name, "", "")
+
+    async def replace_member(self, old: NodeId, new: NodeId, address: str) -> Index:
+        """Begin to replace a server by a new one at `host:port`; return the index of the change.
+
+        Stop the old one only when the new one is ready. `Server.replace_member` has the details.
+        """
+        if not old or not new:
+            raise ValueError("a server's name must not be empty")
+        return await self._change(old, new, address)
+
+    async def transfer_leadership(self, to: NodeId | None = None) -> None:
+        """Make this voter the leader, by default the one that has most of the log.
+
+        It returns when that voter leads, and raises `ChangeRefused` if it cannot take over.
+        """
+        await self._ask("transfer", to or "", self._token)
+
+    async def upgrade(self, version: int) -> None:
+        """Switch the cluster to this version of the class, for good, as `Server.upgrade` does.
+
+        Raises `ChangeRefused` unless all members and learners understand the version.
+        """
+        await self._ask("upgrade", version, self._token)
+
+    async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
+        """Save the cluster's state to a file on this machine; see `Server.backup`.
+
+        The timeout of `connect` limits the server's snapshot, but not the whole transfer.
+        """
+        shared = self._shared
+        # A server keeps one snapshot open for each connection, so a backup has one of its own.
+        async with open_driver(shared.new_core(), shared.open_stream) as driver:
+            packed, size = await driver.run(shared.call("backup", self._token))
+            mark = unpack_mark(packed)
+            snapshot = _RemoteSnapshot(shared, driver, mark.index, size)
+            await write_backup(FilePath(path), mark, snapshot, disk)
+        return mark.index
+
+    def _claim(
+        self,
+        act: Callable[[Client[S]], Awaitable[R]],
+        undo: Callable[[Client[S], R], Awaitable[object]],
+    ) -> Claim[R]:
+        patient = Client(self._shared, self._path, patient=True, token=self._token)
+        return Claim(self._shared.claims, partial(act, patient), partial(undo, patient))
+
+    async def _change(self, old: str, new: str, address: str) -> Index:
+        index: Index = await self._ask("change", old, new, address, self._token)
+        return index
+
+    async def _ask(self, operation: str, *arguments: object) -> Any:
+        return await self._shared.driver.run(self._shared.call(operation, *arguments))
+
+
+async def read_as_json(client: Client, field: str) -> bytes:
+    """Return the object, or the value at a path in it, for `quorum show`."""
+    shared, token = client._shared, client._token  # noqa: SLF001 - only the command needs this
+    data = with_credential(token, cbor2.dumps([SHOW, {"field": field}]))
+    return await shared.driver.run(RemoteCall(READ, data, bytes, shared.view))
+
+
+def _result_with_age(decode: Callable[[bytes], Any], answer: bytes) -> tuple[Any, float]:
+    (age,) = AGE.unpack_from(answer)
+    return decode(answer[AGE.size :]), age
+
+
+def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
+    try:
+        return command.client_result(answer)
+    except TypeError as error:
+        raise AppliedWithoutResult(f"{command}: {error}") from error
+
+
+class RemoteWatch(Generic[R]):
+    """Makes the calls of a watch. Each asks for an answer that differs from the last one.
+
+    The watch advances only when a caller takes a result, so a cancelled caller misses nothing.
+    """
+
+    def __init__(
+        self, query: CommandMethod, data: bytes, run: Callable[[RemoteCall[R]], Any]
+    ) -> None:
+        self._query, self._data, self._run = query, data, run
+        self._view = View()
+        self._seen, self._seen_in = b"", ""
+        """The digest of the last answer, and the ID of the cluster that gave it."""
+
+    @property
+    def connected(self) -> bool:
+        """True if the last request was answered. If not, the last result may be out of date."""
+        return self._view.is_connected
+
+    @contextmanager
+    def _next_call(self) -> Iterator[RemoteCall[R]]:
+        """Yield the call for the next result. After a recovery, that is the current one."""
+        seen = self._seen if self._seen_in == self._view.cluster_id else b""
+        call = RemoteCall(WATCH, (self._data, seen), self._query.client_result, self._view)
+        try:
+            yield call
+        except Exception:  # an answer that cannot be decoded is reported only once
+            self._advance(call)
+            raise
+        self._advance(call)
+
+    def _advance(self, call: RemoteCall[R]) -> None:
+        if call.answer is not None:
+            self._seen, self._seen_in = digest_of_answer(call.answer), self._view.cluster_id
+
+
+class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):
+    """A watch in trio or asyncio. Unlike a generator, it can be used again after an error."""
+
+    async def __anext__(self) -> R:
+        while True:
+            with _resuming(), self._next_call() as call:
+                result: R = await self._run(call)
+                return result
+
+
+class BlockingWatch(RemoteWatch[R], Iterator[R]):
+    """A watch in a thread. Unlike a generator, it can be used again after an error."""
+
+    def __next__(self) -> R:
+        while True:
+            with _resuming(), self._next_call() as call:
+                result: R = self._run(call)
+                return result
+
+
+@contextmanager
+def _resuming() -> Iterator[None]:
+    """Suppress the errors after which a watch asks again."""
+    try:
+        yield
+    except ClusterRecovered as error:
+        text = "a watch goes on, and its next result may be older than the last one: %(error)s"
+        log_event(WARNING, "watch_recovered", text, error=reason_of(error))
+    except LockedOut:
+        raise
+    except Unavailable:
+        pass  # this comes only after the whole timeout, and the core has logged the outage
+
+
+@frozen
+class _RemoteSnapshot:
+    """A `StoredSnapshot` that a server has opened for the connection of this driver."""
+
+    shared: OpenClient
+    driver: TrioDriver
+    index: Index
+    size: int
+
+    async def read(self, offset: int, size: int) -> bytes:
+        """Return the next part. The server chooses the same size, `CHUNK_BYTES`."""
+        try:
+            part: bytes = await self.driver.run(self.shared.call("backup_part", self.index, offset))
+        except (ProposalError, ClusterRecovered) as error:
+            raise Unavailable(
+                f"the backup was interrupted, take it again: {reason_of(error)}"
+            ) from error
+        if len(part) != min(size, self.size - offset):
+            raise ProtocolError("the server has sent a part of the wrong size")
+        return part
+
+    def close(self) -> None:
+        """Do nothing: the server closes it after the last part, or with the connection."""
+
+
+class _Fields:
+    """Finds the path in `lambda app: app.stock` by recording attributes.
+
+    Calling it returns them.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.__path = path
+
+    def __getattr__(self, name: str) -> _Fields:
+        return _Fields((*self.__path, name))
+
+    def __call__(self) -> Path:
+        return self.__path
+
+
+@asynccontextmanager
+async def connect(
+    servers: Iterable[str] | Callable[[], Iterable[str]] | None = None,
+    state_type: type[S] | None = None,
+    *,
+    secret: str | None = None,
+    secret_file: str | FilePath | None = None,
+    tls: BaseTls | None = None,
+    timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
+    open_stream: OpenStream | None = None,
+    random: Random | None = None,
+) -> AsyncIterator[Client[S]]:
+    """Use the replicated object of a cluster (`open_replica`) without being a member.
+
+    The first call opens the connection. The client learns further addresses from the servers.
+
+    Args:
+        servers: `host:port` of one or more servers, as in their `TcpLinks`. With `tls` write
+            `name=host:port`, unless the server's certificate contains the host name. A function
+            that returns them is called before each attempt to connect, in any of the client's
+            threads, so it must not wait. It may return none; calls then wait as in an outage.
+            By default `QUORUM_SERVERS`, which `quorum serve ... -- COMMAND` sets for that command,
+            together with the variables for its secret or its certificate.
+        state_type: the class of the replicated object, against which type checkers check the calls.
+            At run time it is needed only if generic classes contain more than plain values, as
+            `Dict[str, Job]` does. Without it, calls with such values raise TypeError.
+        secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
+            `QUORUM_SECRET_FILE`.
+        tls: a `Tls`, if the servers have certificate files instead. The certificate must name a
+            member, or one of the servers' `Tls.clients`.
+        timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
+        open_stream: replaces TCP with a transport of your own (`quorum.net.CarriesClients`). This
+            function of trio gets a server's `host:port`, and returns a `trio.abc.Stream` or raises
+            `OSError`. Such a transport does its own encryption, and uses no secret or `tls`.
+        random: chooses the first server and the pauses; give one to make a simulation repeatable.
+
+    Raises:
+        ConfigError: there is no address, or an address, the secret or the timeout is invalid.
+
+    """
+    require_trio("quorum")
+    if not (isinstance(timeout, int | float) and timeout > 0):
+        raise ConfigError(f"timeout is {timeout!r}, must be above 0 s; `math.inf` means never")
+    if servers is None:
+        servers = _servers_from_environment()
+        if not (tls or secret or secret_file) and all(name in os.environ for name in TLS_VARIABLES):
+            certificate, key, authority = (os.environ[name] for name in TLS_VARIABLES)
+            tls = Tls(certificate, key, authority)
+    servers = servers if callable(servers) else list(address_list(servers))
+    if open_stream is None:
+        tls = choose_tls(tls, secret, secret_file)
+    cluster = KnownCluster(servers)
+    shared = OpenClient(servers, state_type, tls, timeout, open_stream, cluster, random)
+    async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
+        shared.claims = Claims(shared.driver.nursery, timeout)
+        shared.claims.on_unseen_recovery = shared.view.tell_again
+        try:
+            yield Client(shared)
+        finally:
+            await shared.claims.finish()
+            shared.driver.close()
+            if shared.direct_driver is not None:
+                shared.direct_driver.close()
+
+
+def _servers_from_environment() -> str:
+    if not (servers := os.environ.get(SERVERS_VARIABLE)):
+        raise ConfigError(
+            f"`connect` has no address of a server: give it one, set {SERVERS_VARIABLE}=HOST:PORT, "
+            f"or start this program with `quorum serve MODULE:CLASS --data-dir data -- COMMAND`"
+        )
+    return servers

@@ -1,0 +1,594 @@
+"""The state machine of a client: it sends each request until it has an answer or its time is over.
+
+A driver reports what has happened through the public methods. After that it calls `step` until
+there are no more effects, and it calls `step` at `deadline` in any case.
+
+A request is always in one of these places:
+
+    _unnumbered          a write that waits for the session, or for room in its window
+    _queue               ready, and waiting for a connection that has room
+    connection.requests  sent; from now on a write may have happened
+    (only in _requests)  paused, because the cluster is overloaded
+
+New requests go to the *current* connection. A connection that was replaced is *retired*: it gets no
+further requests, and is closed when it has none left.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from copy import copy
+from math import inf
+from random import Random
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from quorum._calls.retry import indeterminate, pauses
+from quorum._machine.session_requests import close_request
+from quorum._remote import protocol
+from quorum._remote.core.choice import FAULTS, MOVE_AFTER_BATCHES, Dial, LockedOut, ServerChoice
+from quorum._remote.core.cluster import KnownCluster, View
+from quorum._remote.core.connection import CHECK_SECONDS, SILENT_CHECKS_MAX, ClientConnection
+from quorum._remote.core.requests import (
+    OPEN_SESSION,
+    READ,
+    WATCH,
+    WRITE,
+    ClientRequest,
+    RemoteCall,
+    in_batches,
+)
+from quorum._remote.core.session import SessionWindow
+from quorum.errors import (
+    ChangeRefused,
+    ClusterRecovered,
+    ConfigError,
+    Denied,
+    Indeterminate,
+    MachineTooOld,
+    Overloaded,
+    SessionExpired,
+    Stopped,
+    Unavailable,
+    WrongCluster,
+)
+from quorum.net._tls import BaseTls
+from quorumkit._addresses import Address
+from quorumkit._dialler.policy import DialError
+from quorumkit._errors import reason_of
+
+OUTPUT_BYTES_MAX: Final = 256 << 10
+"""One step stops sending after this many bytes.
+
+The other requests stay in the queue. If they are cancelled or time out there, their callers know
+that they were never sent.
+"""
+
+SUSPENDED_SECONDS: Final = 2.0
+"""A check that comes this late shows that the driver did not run, as in a blocked event loop."""
+
+HUNG_UP_SECONDS: Final = 25.0
+"""After so long without keepalives the server may have hung up, so the client connects again."""
+
+TIMER_SECONDS_MIN: Final = 0.01
+"""The least time between two searches for requests whose time is over."""
+
+_REFUSALS: Final = (TypeError, ValueError, ChangeRefused, Denied)
+
+
+class Transmit(NamedTuple):
+    """An effect: send these bytes. Set `connection.is_full` while some of them are left over."""
+
+    connection: ClientConnection
+    data: bytes
+
+
+class HangUp(NamedTuple):
+    """An effect: close this connection."""
+
+    connection: ClientConnection
+
+
+ClientEffect: TypeAlias = Dial | Transmit | HangUp | RemoteCall[Any]
+"""A call as an effect means that the call is over, and that its caller should be woken."""
+
+
+class ClientCore:
+    """The requests, the session and the connections of one client.
+
+    Args:
+        cluster: the known servers.
+        tls: the client's certificate.
+        timeout: seconds after which a call fails.
+        random: chooses the first server, the pauses and the IDs of reads.
+        stays_connected: False closes the connection whenever there are no calls.
+
+    """
+
+    def __init__(
+        self,
+        cluster: KnownCluster,
+        tls: BaseTls | None,
+        timeout: float,
+        random: Random,
+        *,
+        stays_connected: bool = True,
+    ) -> None:
+        self.deadline = inf
+        """The time at which `step` must be called at the latest."""
+        self.is_closed = False
+        self._cluster, self._tls, self._timeout, self._random = cluster, tls, timeout, random
+        self._stays_connected = stays_connected
+        self._choice = ServerChoice(cluster, random)
+        self._requests: dict[ClientRequest, None] = {}
+        """All requests that have not ended, oldest first."""
+        self._unnumbered: deque[ClientRequest] = deque()
+        self._queue: deque[ClientRequest] = deque()
+        self._session: SessionWindow | None = None
+        self._opening: ClientRequest | None = None
+        """The request that opens the next session."""
+        self._needs_sponsor = False
+        """True if the servers open a session only for a write that their class allows."""
+        self._sponsor: RemoteCall[Any] | None = None
+        """The write that `_opening` shows to them for that purpose."""
+        self._connections: list[ClientConnection] = []
+        self._current: ClientConnection | None = None
+        self._was_connected = self._needs_better_server = False
+        self._check_at = inf
+        self._effects: list[ClientEffect] = []
+
+    # What the callers do.
+
+    def submit(self, calls: Sequence[RemoteCall[Any]], now: float) -> None:
+        """Begin calls that were made together. They share requests as far as possible."""
+        for batch in [list(calls)] if len(calls) == 1 else in_batches(calls):
+            self._begin(batch, inf if batch[0].is_patient else now + self._timeout, now)
+
+    def cancel(self, call: RemoteCall[Any]) -> None:
+        """Leave a call out of all further attempts, because its caller has given up."""
+        request, call.request, call.is_over = call.request, None, True
+        if request is not None and call in request.calls:
+            self._remove_call(request, request.calls.index(call))
+
+    def close(self) -> None:
+        """Fail all calls, also later ones, and hang up. It does not wait for any server."""
+        self.is_closed, self.deadline = True, inf
+        for request in list(self._requests):
+            self._fail(request, closed(in_doubt=request.may_have_happened))
+        if self._current is not None and self._session is not None:
+            # Best effort: if this is lost, the session expires.
+            self._current.send("propose", close_request(self._session.id))
+            self._effects.append(Transmit(self._current, self._current.take_output()))
+        for connection in list(self._connections):
+            self._hang_up(connection)
+
+    # What the network does.
+
+    def new_connection(self, server: Address) -> ClientConnection:
+        """Return the state for a handshake. This changes nothing, so any thread may call it."""
+        return ClientConnection(server, self._cluster, self._tls)
+
+    def connected(self, dial: Dial, connection: ClientConnection, now: float) -> None:
+        """Take a connection that has passed its handshake, if it is better than the current one."""
+        self._choice.dial_ended(dial)
+        self._connections.append(connection)
+        if self.is_closed or not self._is_better(dial, connection, now):
+            self._hang_up(connection)
+            return
+        replaced, self._current, self._was_connected = self._current, connection, True
+        if replaced is not None and self._needs_better_server:
+            self._repeat_elsewhere(replaced, now)
+        self._needs_better_server = False
+        self._learn(connection, now)
+        self._start_checks(now)
+
+    def dial_failed(self, dial: Dial, error: DialError, now: float) -> None:
+        """Note that no server was reached."""
+        self._choice.dial_ended(dial, error.errors)
+        if not dial.is_move:
+            self._choice.note_failure(None, reason_of(error), now)
+        for request in self._queue if self._current is None else ():
+            if request.is_long_poll:  # it was made after the connection had ended
+                request.view.is_connected = request.is_long_poll = False
+
+    def received(self, connection: ClientConnection, data: bytes, now: float) -> None:
+        """Take bytes from a server. No bytes mean that it has closed the connection."""
+        if connection not in self._connections:
+            return
+        greeting = connection.greeting
+        try:
+            replies = connection.receive(data)
+        except (OSError, *FAULTS) as error:
+            self.disconnected(connection, reason_of(error), now)
+            return
+        if connection.greeting is not greeting and connection is self._current:
+            self._learn(connection, now)
+            if not self._requests:
+                self._choice.note_success(connection.server)
+        for reply in replies:
+            if (request := connection.requests.get(reply[0])) is not None:
+                self._take_reply(request, connection, reply, now)
+
+    def disconnected(self, connection: ClientConnection, why: str, now: float) -> None:
+        """Repeat the requests of a connection that has broken."""
+        if connection in self._connections:
+            if connection is self._current:
+                self._choice.note_failure(connection.server, why, now)
+            for request in list(connection.requests.values()):
+                self._repeat(request, now, may_have_arrived=True)
+            self._hang_up(connection)
+
+    def step(self, now: float) -> list[ClientEffect]:
+        """Do what is due, and return the effects of that and of all earlier events."""
+        if not self.is_closed:
+            if now >= self.deadline:
+                self._run_timers(now)
+            if self._unnumbered:
+                self._number_writes(now)
+            if self._queue and self._current is not None:
+                self._send_queue(self._current, now)
+            if self._current is None or self._needs_better_server:
+                self._dial_when_due(now)
+            for connection in self._connections[:]:
+                if connection is not self._current and not connection.requests:
+                    self._hang_up(connection)
+                elif connection.has_output:
+                    self._effects.append(Transmit(connection, connection.take_output()))
+        effects, self._effects = self._effects, []
+        return effects
+
+    # The way of a request to a server.
+
+    def _begin(self, calls: list[RemoteCall[Any]], deadline: float, now: float) -> ClientRequest:
+        request = ClientRequest(calls, deadline)
+        self._requests[request] = None
+        if self.is_closed:
+            self._fail(request, closed(in_doubt=False))
+            return request
+        if request.operation in (READ, WATCH):
+            request.read_id = self._random.randbytes(protocol.READ_ID_BYTES)
+            if request.operation == WATCH:
+                request.is_long_poll = bool(calls[0].data[1]) and request.view.is_connected
+        (self._unnumbered if request.operation == WRITE else self._queue).append(request)
+        self._wake_at(deadline)
+        self._start_checks(now)
+        return request
+
+    def _number_writes(self, now: float) -> None:
+        """Give writes their sequence numbers, in the order in which they were made."""
+        session = self._session
+        if session is None or session.is_stale(now):
+            if self._opening not in self._requests:
+                self._open_session(now)
+            return
+        while self._unnumbered and session.has_room:
+            if (request := self._unnumbered.popleft()).waiting:
+                request.session, request.sequence = session, session.take_number()
+                self._queue.append(request)
+
+    def _open_session(self, now: float) -> None:
+        writes = (call for request in self._unnumbered for call in request.calls if call)
+        self._sponsor = next(writes, None) if self._needs_sponsor else None
+        shown = (self._sponsor.data,) if self._sponsor else ()
+        if shown or not self._needs_sponsor:
+            call = RemoteCall(OPEN_SESSION, shown, list, View())
+            self._opening = self._begin([call], inf, now)
+
+    def _send_queue(self, connection: ClientConnection, now: float) -> None:
+        assert connection.greeting is not None
+        cluster_id = connection.greeting.members.cluster_id
+        if cluster_id != self._cluster.id:  # the client's other core has met the recovered cluster
+            self._leave(connection, "its cluster was replaced by a recovery", now)
+            return
+        while self._queue and not connection.is_full:
+            request = self._queue.popleft()
+            if not request.waiting:
+                continue
+            if request is self._opening or request.view.admits(cluster_id):
+                self._send(request, connection, now)
+            else:
+                for call in filter(None, request.calls):
+                    call.recovered_as = cluster_id
+                self._fail(request, _recovered(in_doubt=request.in_doubt))
+            if self._queue and connection.output_bytes >= OUTPUT_BYTES_MAX:
+                return
+
+    def _send(self, request: ClientRequest, connection: ClientConnection, now: float) -> None:
+        try:
+            request.number = connection.send(*request.fields())
+        except ValueError as error:
+            self._fail(request, error)
+            return
+        request.connection, request.sent_at = connection, now
+        connection.requests[request.number] = request
+        if request.is_long_poll:
+            request.deadline = now + protocol.LONG_POLL_SECONDS + self._timeout
+
+    # Replies.
+
+    def _take_reply(
+        self, request: ClientRequest, connection: ClientConnection, reply: list[Any], now: float
+    ) -> None:
+        if len(reply) == 3 and reply[1] == protocol.PART:
+            self._take_answers(request, reply[2], now)
+            return
+        self._end_attempt(request)
+        try:
+            result = protocol.result_of(reply)
+        except Exception as error:  # noqa: BLE001 - the server's error, for the callers
+            self._take_refusal(request, connection, error, now)
+            return
+        if request is self._opening:
+            self._take_session(request, result)
+            return
+        self._choice.note_success(connection.server)
+        request.view.is_connected = True
+        if request.is_batch:
+            if request.session is not None:
+                request.session.note_answer(request.sent_at)
+            self._take_answers(request, result, now)
+            if request.waiting:
+                self._fail(request, Indeterminate("the reply is incomplete"))
+            self._consider_leader(connection, now)
+        elif request.operation == WATCH and result is None:  # nothing has changed: ask again
+            request.is_long_poll, request.deadline = True, now + self._timeout
+            request.read_id = self._random.randbytes(protocol.READ_ID_BYTES)
+            self._queue.append(request)
+        else:
+            self._end_call(request, 0, result)
+
+    def _take_answers(self, request: ClientRequest, answers: object, now: float) -> None:
+        for position, answer in protocol.answers_of(answers, len(request.calls)):
+            if (call := request.calls[position]) is None:
+                continue
+            if request.in_doubt and isinstance(answer, Denied | TypeError):
+                self._end_call(request, position, _refused_repetition(answer))
+            elif answer is not None:
+                self._end_call(request, position, answer)
+            elif len(request.calls) > 1:  # the server has left it out, and wants it alone
+                self._remove_call(request, position)
+                self._begin([call], request.deadline, now)
+
+    def _take_session(self, opening: ClientRequest, answer: object) -> None:
+        try:
+            self._session = SessionWindow(answer, opening.sent_at)
+        except ConfigError as error:
+            self._fail(opening, error)
+        else:
+            self._remove_call(opening, 0)
+
+    def _take_refusal(
+        self, request: ClientRequest, connection: ClientConnection, error: Exception, now: float
+    ) -> None:
+        """Decide whether another attempt can succeed, and where."""
+        if isinstance(error, MachineTooOld):
+            request.too_old |= {connection.server}
+            if request.too_old.issuperset(self._cluster.names):
+                error = TypeError(reason_of(error))
+        if isinstance(error, Overloaded):  # the other servers would say the same
+            request.pauses = request.pauses or pauses(self._random)
+            request.paused_until = now + next(request.pauses)
+            self._wake_at(request.paused_until)
+            self._choice.note_failure(connection.server, reason_of(error), now)
+        elif isinstance(error, Unavailable | Indeterminate | MachineTooOld):
+            self._leave(connection, reason_of(error), now)
+            self._repeat(request, now, may_have_arrived=isinstance(error, Indeterminate))
+        elif isinstance(error, SessionExpired) and request.session is not None:
+            request.session.has_expired = True
+            if request.in_doubt:  # a new session would not know of the earlier attempt
+                self._fail(request, indeterminate("the client's session has ended", error))
+            else:
+                self._unnumbered.appendleft(request)
+        elif request.in_doubt and isinstance(error, _REFUSALS):
+            self._fail(request, _refused_repetition(error))
+        else:
+            self._choice.note_success(connection.server)
+            self._fail(request, error)
+
+    def _repeat(self, request: ClientRequest, now: float, *, may_have_arrived: bool) -> None:
+        self._end_attempt(request)
+        request.view.is_connected = False
+        request.in_doubt |= request.writes and may_have_arrived
+        if request.operation == "backup_part":  # only that connection had the snapshot open
+            self._fail(request, Unavailable(self._choice.problems))
+            return
+        if request.is_long_poll:  # the next attempt does not wait, so that the timeout holds
+            request.is_long_poll, request.deadline = False, now + self._timeout
+            self._wake_at(request.deadline)
+        self._queue.append(request)
+
+    # The end of a request.
+
+    def _end_attempt(self, request: ClientRequest) -> None:
+        if request.connection is not None:
+            request.connection.requests.pop(request.number, None)
+            request.connection = None
+
+    def _end_call(self, request: ClientRequest, position: int, answer: object) -> None:
+        call = request.calls[position]
+        assert call is not None
+        if isinstance(answer, Exception):
+            call.error = answer
+        else:
+            call.answer = answer
+        call.is_over, call.request = True, None
+        if request is not self._opening:
+            self._effects.append(call)
+        self._remove_call(request, position)
+
+    def _remove_call(self, request: ClientRequest, position: int) -> None:
+        request.calls[position] = None
+        request.waiting -= 1
+        if request.waiting:
+            return
+        if request.connection is not None and request.operation == WATCH:
+            request.connection.send("cancel", request.number)
+        self._end_attempt(request)
+        if request.session is not None:
+            request.session.release(request.sequence)
+        self._requests.pop(request, None)
+
+    def _fail(self, request: ClientRequest, error: Exception) -> None:
+        """Fail all calls. Each gets a copy of the error, to keep tracebacks apart."""
+        request.view.is_connected = False
+        for position, call in enumerate(request.calls):
+            if call is not None:
+                self._end_call(request, position, copy(error))
+        if request is self._opening and not self.is_closed:
+            self._fail_unnumbered(error)
+
+    def _fail_unnumbered(self, error: Exception) -> None:
+        """Pass the error of `_opening` on to the writes that it concerns."""
+        if (sponsor := self._sponsor) is not None:  # the next write may have another token
+            if (request := sponsor.request) is not None:
+                self._end_call(request, request.calls.index(sponsor), error)
+        elif isinstance(error, Denied):
+            self._needs_sponsor = True
+        else:
+            while self._unnumbered:
+                self._fail(self._unnumbered.popleft(), error)
+
+    # Connections.
+
+    def _is_better(self, dial: Dial, new: ClientConnection, now: float) -> bool:
+        greeting = new.greeting
+        assert greeting is not None
+        if self._current is None:
+            return True
+        if dial.is_move:
+            return greeting.leader == greeting.server and greeting.has_room
+        self._needs_better_server = bool(self._current.suspicion)
+        if self._needs_better_server and new.suspicion:
+            self._choice.avoid(new.server)
+            self._choice.note_failure(new.server, new.suspicion, now)
+            return False
+        return self._needs_better_server
+
+    def _learn(self, connection: ClientConnection, now: float) -> None:
+        assert connection.greeting is not None
+        try:
+            self._cluster.learn(connection.greeting.members)
+        except WrongCluster as error:
+            self._leave(connection, reason_of(error), now)
+
+    def _consider_leader(self, connection: ClientConnection, now: float) -> None:
+        connection.batches_answered += 1
+        if connection is self._current and connection.batches_answered >= MOVE_AFTER_BATCHES:
+            assert connection.greeting is not None
+            if dial := self._choice.move(connection.greeting, now):
+                self._effects.append(dial)
+
+    def _dial_when_due(self, now: float) -> None:
+        if self._requests or (self._was_connected and self._stays_connected):
+            due = self._choice.next_dial_at(is_idle=not self._requests)
+            if now >= due:
+                self._effects.append(self._choice.dial())
+            else:
+                self._wake_at(due)
+
+    def _leave(self, connection: ClientConnection, why: str, now: float) -> None:
+        """Retire a connection whose server cannot serve, and try the other servers first."""
+        if connection is self._current:
+            self._current = None
+            self._choice.avoid(connection.server)
+            self._choice.note_failure(connection.server, why, now)
+
+    def _repeat_elsewhere(self, retired: ClientConnection, now: float) -> None:
+        for request in list(retired.requests.values()):
+            if not request.is_costly:
+                self._repeat(request, now, may_have_arrived=True)
+
+    def _hang_up(self, connection: ClientConnection) -> None:
+        if connection is self._current:
+            self._current = None
+        self._connections.remove(connection)
+        self._effects.append(HangUp(connection))
+
+    # Time.
+
+    def _wake_at(self, time: float) -> None:
+        self.deadline = min(self.deadline, time)
+
+    def _start_checks(self, now: float) -> None:
+        if self._check_at == inf:
+            self._check_at = now + CHECK_SECONDS
+            self._wake_at(self._check_at)
+
+    def _run_timers(self, now: float) -> None:
+        if now >= self._check_at:
+            if now - self._check_at >= SUSPENDED_SECONDS:
+                self._resume(now - self._check_at, now)
+            self._check(now)
+        self.deadline = self._check_at
+        for request in list(self._requests):
+            if now >= request.deadline:
+                self._time_out(request, now)
+                continue
+            if now >= request.paused_until:
+                request.paused_until = inf
+                self._queue.append(request)
+            self._wake_at(max(now + TIMER_SECONDS_MIN, min(request.deadline, request.paused_until)))
+
+    def _resume(self, seconds: float, now: float) -> None:
+        """Extend all deadlines by the time for which the driver was suspended."""
+        for request in self._requests:
+            postponed = min(request.deadline + seconds, now + self._timeout)
+            request.deadline = max(request.deadline, postponed)
+        if seconds >= HUNG_UP_SECONDS:
+            self._current = None
+
+    def _check(self, now: float) -> None:
+        for connection in self._connections[:]:
+            self._check_connection(connection, now)
+        self._queue = deque(request for request in self._queue if request.waiting)
+        self._unnumbered = deque(request for request in self._unnumbered if request.waiting)
+        if self._opening is not None and self._opening.waiting and not self._unnumbered:
+            self._remove_call(self._opening, 0)
+        if not self._requests and not self._stays_connected:
+            self._current = None
+        self._check_at = now + CHECK_SECONDS if self._requests or self._current else inf
+
+    def _check_connection(self, connection: ClientConnection, now: float) -> None:
+        connection.check()
+        if connection.is_silent:
+            why = f"no data has come for {CHECK_SECONDS * SILENT_CHECKS_MAX:g} s"
+            self._leave(connection, why, now)
+            self.disconnected(connection, why, now)
+        elif connection is self._current:
+            can_move = any(not request.is_costly for request in connection.requests.values())
+            self._needs_better_server = can_move and bool(connection.suspicion)
+            if self._needs_better_server:
+                self._choice.avoid(connection.server)
+        else:
+            connection.checks_retired += 1
+            # The replies that were on their way have had time to arrive.
+            if connection.checks_retired > 1:
+                self._repeat_elsewhere(connection, now)
+
+    def _time_out(self, request: ClientRequest, now: float) -> None:
+        awaited = self._opening if request.operation == WRITE and not request.session else request
+        current = self._current
+        if awaited is not None and current is not None and awaited.connection is current:
+            self._leave(current, "it has not answered in time", now)
+        why = self._choice.problems or "no server has answered"
+        kind = Indeterminate if request.may_have_happened else Unavailable
+        if request.operation == WATCH and self._choice.is_locked_out:
+            kind = LockedOut
+        self._fail(request, kind(f"no success within {self._timeout:g} s. The last error: {why}"))
+
+
+def closed(*, in_doubt: bool) -> Stopped:
+    """Return the error for a call of a client that is closed."""
+    return Stopped("this client is closed", in_doubt=in_doubt)
+
+
+def _refused_repetition(error: Exception) -> Exception:
+    return indeterminate("a repetition of the request was refused", error)
+
+
+def _recovered(*, in_doubt: bool) -> ClusterRecovered:
+    return ClusterRecovered(
+        "the cluster was recovered, or restored from a backup, so acknowledged writes may be lost: "
+        "read the state again, and go on",
+        in_doubt=in_doubt,
+    )

@@ -1,0 +1,96 @@
+"""A client's knowledge of its cluster.
+
+A client of asyncio or of threads has a second core in the trio thread, which renews its locks.
+Both cores share these objects. That needs no lock, because each value is replaced as a whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import TypeAlias
+
+from quorum._core.messages import ClusterId, Members
+from quorum.errors import ConfigError, WrongCluster
+from quorumkit._addresses import Address, address_list, parse_address
+from quorumkit._cluster_ids import succeeds
+
+Servers: TypeAlias = Iterable[str] | Callable[[], Iterable[str]]
+
+
+class KnownCluster:
+    """The ID of the cluster, and the addresses that were given or learned from its servers."""
+
+    def __init__(self, servers: Servers) -> None:
+        self._find = servers if callable(servers) else None
+        self.given = {} if callable(servers) else dict(map(_parse_server, servers))
+        self._learned: dict[Address, str] = {}
+        if not self.given and self._find is None:
+            raise ConfigError("a client needs the address of at least one server")
+        self.names = self.given
+        """The name that each server's certificate must contain, by the server's address."""
+        self.id: ClusterId = ""
+
+    def refresh(self) -> str:
+        """Ask the user's function for the addresses, if there is one; return what went wrong."""
+        if self._find is None:
+            return ""
+        try:
+            self.given = dict(map(_parse_server, address_list(self._find())))
+        except Exception as error:  # noqa: BLE001 - the known addresses may still work
+            return f"the function for the servers' addresses has raised {error!r}"
+        self.names = self._learned | self.given
+        return "" if self.given else "the function for the servers' addresses has returned none"
+
+    def check(self, members: Members) -> None:
+        """Raise `WrongCluster` if these are the members of another cluster.
+
+        A client follows its cluster through a recovery, and never returns to the old servers.
+        """
+        ours, theirs = self.id, members.cluster_id
+        if ours and theirs != ours and not succeeds(theirs, ours):
+            raise WrongCluster(f"it is not a member of the cluster with ID {ours}")
+
+    def learn(self, members: Members) -> None:
+        """Add the members' addresses to the given ones; see `check` for the error."""
+        self.check(members)
+        learned = {}
+        for name, address in members.addresses:
+            with suppress(ValueError):  # a server with a `Link` of its own may have any address
+                learned[parse_address(address)] = name
+        self._learned = learned
+        self.id, self.names = members.cluster_id, learned | self.given
+
+
+class View:
+    """The ID of the cluster that a caller last knew. A recovery or a restore changes that ID.
+
+    A client has one view, and each watch has another, so that each is told of a recovery once.
+
+    Requests fail with `ClusterRecovered` while this differs from the cluster that they would reach.
+    The view changes only when a caller takes that error, so a cancellation cannot swallow it.
+    """
+
+    def __init__(self) -> None:
+        self.cluster_id: ClusterId = ""
+        self.is_connected = False
+        """True if a server has answered the last attempt of a watch."""
+
+    def admits(self, cluster_id: ClusterId) -> bool:
+        """Return whether a request may be sent to this cluster."""
+        self.cluster_id = self.cluster_id or cluster_id
+        return self.cluster_id == cluster_id
+
+    def tell_again(self) -> None:
+        """Let the next request fail too, because the error has not reached the application."""
+        self.cluster_id = "an earlier cluster"
+
+
+def _parse_server(text: str) -> tuple[Address, str]:
+    """Return the address in `[name=]host:port`, and the name that the certificate must contain."""
+    name, _, rest = text.strip().rpartition("=")
+    try:
+        address = parse_address(rest)
+    except ValueError as error:
+        raise ConfigError(f"a server is host:port or name=host:port: {error}") from None
+    return address, name or address[0]

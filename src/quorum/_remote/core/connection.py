@@ -1,0 +1,217 @@
+"""A client's end of one connection, as bytes in and bytes out: TLS, frames and the handshake.
+
+The connection itself decides whether its server has gone silent. It counts calls of `check` instead
+of seconds. So a process that was suspended does not give the server up before it has read the data
+that arrived meanwhile.
+"""
+
+from __future__ import annotations
+
+import ssl
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import frozen
+
+from quorum._core.messages import Members, NodeId
+from quorum._remote import protocol
+from quorum._remote.core.cluster import KnownCluster
+from quorum.errors import ProposalError, ProtocolError
+from quorum.net._client_port import BODY_BYTES_MAX
+from quorum.net._connection import KEEPALIVE, RECEIVING
+from quorum.net._framing import MAGIC, PREFIX, FrameReader
+from quorum.net._tls import BaseTls, check_server_name
+from quorumkit._addresses import Address
+from quorumkit._certificates import OTHER_SECRET, SECRET_HINT, uses_secret
+from quorumkit._streams import Encryption
+from quorumkit._versions import Versions
+
+if TYPE_CHECKING:
+    from quorum._remote.core.requests import ClientRequest
+
+CHECK_SECONDS: Final = 0.5
+"""Seconds between two calls of `ClientConnection.check`."""
+
+KEEPALIVE_CHECKS: Final = 4
+"""Checks without any output after which a keepalive is sent, if `hello` is still unanswered."""
+
+HELLO_CHECKS: Final = 4
+"""Checks after which `hello` is repeated, to follow the members and the leader."""
+
+SUSPECT_CHECKS: Final = 2
+"""Checks without a reply to `hello` after which the client looks for a better server."""
+
+SILENT_CHECKS_MAX: Final = 6
+"""Checks without any data after which the connection counts as broken."""
+
+_HELLO: Final = protocol.pack(0, "hello", *protocol.VERSIONS)
+
+
+@frozen
+class Greeting:
+    """A server's reply to `hello`."""
+
+    members: Members
+    server: NodeId
+    leader: NodeId | None
+    has_room: bool
+    """True if the server invites further clients to move to it."""
+    release: str
+    why_not_ready: str
+    """For `quorum status`: the server's release in words, and `Readiness.why`."""
+    unconnected: tuple[NodeId, ...] = ()
+    """The voters that the server does not reach."""
+    why_not_saved: str = ""
+    """See `Statistics.why_not_saved`."""
+
+    @property
+    def is_behind(self) -> bool:
+        """True if the server says that it has no leader, has left, or has a stalled disk."""
+        return self.leader is None
+
+
+class ClientConnection:
+    """One connection to a server.
+
+    A driver begins with the handshake: until there is a `greeting`, it sends `take_output()` and
+    passes the server's data to `receive`. After that only the core uses this object.
+    """
+
+    def __init__(self, server: Address, cluster: KnownCluster, tls: BaseTls | None) -> None:
+        self.server, self._cluster = server, cluster
+        self.greeting: Greeting | None = None
+        self.requests: dict[int, ClientRequest] = {}
+        """The requests that wait for a reply, by number."""
+        self.is_full = False
+        """Set by the driver while it holds bytes that the network has not taken."""
+        self.batches_answered = 0
+        self.checks_retired = 0
+        """The checks since the core has stopped using this connection for new requests."""
+        self._tls = None if tls is None else Encryption(tls.client_context())
+        self._server_name = cluster.names.get(server, server[0])
+        self._reader = FrameReader(limit=BODY_BYTES_MAX)
+        self._clear_text, self._frames = PREFIX + MAGIC, [_HELLO]
+        self._last_number = 0
+        self._hello_number: int | None = 0
+        """The number of the `hello` that has no reply yet."""
+        self._checks_since_output = self._checks_since_hello = 0
+        self._checks_since_data = self._checks_since_progress = 0
+
+    @property
+    def has_output(self) -> bool:
+        """True if `take_output` has frames."""
+        return bool(self._frames)
+
+    @property
+    def is_silent(self) -> bool:
+        """True if not even a keepalive has come for `SILENT_CHECKS_MAX` checks."""
+        return self._checks_since_data > SILENT_CHECKS_MAX
+
+    @property
+    def suspicion(self) -> str:
+        """Why another server would probably answer sooner; empty if there is no such reason."""
+        unanswered_checks = min(self._checks_since_hello, self._checks_since_progress)
+        if self._hello_number is not None and unanswered_checks >= SUSPECT_CHECKS:
+            return "it has stopped answering"
+        return "it has no leader" if self.greeting and self.greeting.is_behind else ""
+
+    def send(self, *fields: object) -> int:
+        """Queue a request and return its number; raise ValueError if it is too large."""
+        self._last_number += 1
+        self._frames.append(protocol.pack(self._last_number, *fields))
+        return self._last_number
+
+    @property
+    def output_bytes(self) -> int:
+        """The size of the frames that `take_output` would return."""
+        return sum(map(len, self._frames))
+
+    def take_output(self) -> bytes:
+        """Return the bytes for the server."""
+        self._checks_since_output = 0
+        data, self._clear_text = self._clear_text, b""
+        if self._tls is not None and not self._tls.is_established:
+            return data + self._tls.encrypt(b"")
+        frames, self._frames = b"".join(self._frames), []
+        return data + (frames if self._tls is None else self._tls.encrypt(frames))
+
+    def receive(self, data: bytes) -> list[list[Any]]:
+        """Take bytes from the server, or none at the end of the stream, and return the replies.
+
+        Raise `OSError`, or one of `choice.FAULTS`, if the connection has become useless.
+        """
+        if not data:
+            raise ConnectionError("it closed the connection" if self.greeting else REFUSED)
+        self._checks_since_data = 0
+        bodies = self._reader.feed(data if self._tls is None else self._decrypt(self._tls, data))
+        if bodies or self._reader.buffered:  # a keepalive does not prove that the server hears us
+            self._checks_since_progress = 0
+        replies = []
+        for body in bodies:
+            if body != RECEIVING:
+                reply = protocol.unpack(body)
+                if reply[0] == self._hello_number:
+                    self._take_greeting(reply)
+                else:
+                    replies.append(reply)
+        return replies
+
+    def check(self) -> None:
+        """Count the time, and queue a `hello` or a keepalive if one is due."""
+        self._checks_since_output += 1
+        self._checks_since_hello += 1
+        self._checks_since_data += 1
+        self._checks_since_progress += 1
+        is_slow = self._checks_since_progress > 1 and any(
+            not request.is_long_poll for request in self.requests.values()
+        )
+        if self._hello_number is None and (is_slow or self._checks_since_hello >= HELLO_CHECKS):
+            self._hello_number = self.send("hello", *protocol.VERSIONS)
+            self._checks_since_hello = 0
+        elif self._checks_since_output >= KEEPALIVE_CHECKS and not self.is_full:
+            self._frames.append(KEEPALIVE)
+
+    def _decrypt(self, tls: Encryption, data: bytes) -> bytes:
+        was_established = tls.is_established
+        try:
+            data = tls.decrypt(data)
+        except ssl.SSLCertVerificationError as error:
+            why = f"its TLS certificate is not accepted: {error.verify_message}"
+            raise ProtocolError(OTHER_SECRET if uses_secret(tls.ssl_object) else why) from error
+        except ssl.SSLError as error:
+            raise ProtocolError(f"TLS has failed: {error.reason or error}") from error
+        if tls.is_established and not was_established:
+            check_server_name(tls.ssl_object, self._server_name)
+        return data
+
+    def _take_greeting(self, reply: list[Any]) -> None:
+        self._hello_number = None
+        try:
+            greeting = _read_greeting(protocol.result_of(reply))
+        except ProposalError:  # the server is overloaded
+            if self.greeting is None:
+                raise
+        else:
+            self._cluster.check(greeting.members)
+            self.greeting = greeting
+
+
+REFUSED: Final = (
+    f"it refused this client: {SECRET_HINT}, or check the TLS settings, and see the server's log"
+)
+
+
+def _read_greeting(result: object) -> Greeting:
+    match result:
+        case [int(oldest), int(newest), bytes(members), *rest]:
+            protocol.agree(client=protocol.VERSIONS, server=Versions(oldest, newest))
+        case _:
+            raise ProtocolError("its handshake is invalid")
+    match rest:
+        case [
+            str(server), str() | None as leader, bool(room), str(release), str(why),
+            list(unconnected), str(not_saved), *_,
+        ]:  # fmt: skip
+            status = release, why, tuple(unconnected), not_saved
+            return Greeting(Members.from_bytes(members), server, leader, room, *status)
+        case _:
+            raise ProtocolError("its handshake is invalid")

@@ -1,0 +1,177 @@
+"""A *call* is what one caller waits for. A *request* carries calls, and is repeated as a whole."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
+
+from quorum._calls import batches
+from quorum._core.messages import ClusterId
+from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, GAP
+from quorum._objects.failures import as_own_type
+from quorum._remote.core.cluster import View
+from quorum.errors import ClusterRecovered, CommandFailed
+
+if TYPE_CHECKING:
+    from quorum._objects.commands import CommandMethod
+    from quorum._remote.core.session import SessionWindow
+    from quorumkit._addresses import Address
+
+R = TypeVar("R")
+
+WRITE, READ, WATCH, OPEN_SESSION = "write", "read", "watch", "open_session"
+"""The operations that `ClientRequest.fields` translates into messages.
+
+Any other operation, such as "status", is sent under its own name, which `service` matches.
+"""
+
+_CHANGING: Final = (WRITE, "change", "transfer", "upgrade")
+_COSTLY: Final = (READ, WATCH, "upgrade", "backup", "backup_part")
+
+
+class RemoteCall(Generic[R]):
+    """One call of a client. The caller makes it, and a driver carries it out.
+
+    Args:
+        operation: what the server is to do.
+        data: the encoded method call of a write or a read; otherwise a tuple of arguments.
+        decode: makes the result from the server's answer.
+        view: the cluster that the caller believes to be using.
+        command: the method of a write.
+
+    """
+
+    is_patient = False
+    """True for a write that has no timeout."""
+    is_stale = False
+    """True for a read that needs no read barrier."""
+    is_over = False
+    """True if it has an answer or an error, or was cancelled."""
+    answer: Any = None
+    error: Exception | None = None
+    recovered_as: ClusterId = ""
+    """The new cluster, if the error is `ClusterRecovered`."""
+    request: ClientRequest | None = None
+    waiter: Any = None
+    """Whatever the driver needs in order to wake the caller."""
+
+    def __init__(
+        self,
+        operation: str,
+        data: Any,
+        decode: Callable[[Any], R],
+        view: View,
+        command: CommandMethod | None = None,
+    ) -> None:
+        self.operation, self.data, self._decode = operation, data, decode
+        self.view, self.command = view, command
+
+    @property
+    def writes(self) -> bool:
+        """True if the call changes something, so that its outcome can be in doubt."""
+        return self.operation in _CHANGING
+
+    def result(self) -> R:
+        """Return the result or raise the error. Only the caller may do this."""
+        if self.error is None:
+            return self._decode(self.answer)
+        if isinstance(self.error, ClusterRecovered):
+            self.view.cluster_id = self.recovered_as
+        raise as_own_type(self.error) if isinstance(self.error, CommandFailed) else self.error
+
+
+class RequestCarrier(Protocol):
+    """The part of a `ClientConnection` that is needed to withdraw a request from it."""
+
+    requests: dict[int, ClientRequest]
+
+    def send(self, *fields: object) -> int:
+        """Queue a message, and return its number."""
+        ...
+
+
+class ClientRequest:
+    """One message to a server, with all its attempts."""
+
+    connection: RequestCarrier | None = None
+    """Where the present attempt waits for its reply; None between two attempts."""
+    number = 0
+    """The number of the present attempt in its connection."""
+    sent_at = -inf
+    paused_until = inf
+    """The time of the next attempt, after a server has said that it is overloaded."""
+    pauses: Iterator[float] | None = None
+    in_doubt = False
+    """True if an attempt that has ended may have taken effect."""
+    session: SessionWindow | None = None
+    sequence = 0
+    read_id = b""
+    """The ID by which a server recognizes the repetition of a slow query."""
+    is_long_poll = False
+    """True for a watch that asks the server to wait for a change."""
+    too_old: frozenset[Address] = frozenset()
+    """The servers whose release does not know the query."""
+
+    def __init__(self, calls: list[RemoteCall[Any]], deadline: float) -> None:
+        first = calls[0]
+        self.operation, self.view, self.writes = first.operation, first.view, first.writes
+        self.is_stale = first.is_stale
+        self.calls: list[RemoteCall[Any] | None] = list(calls)
+        """The calls by their position in the batch; None for a call that has ended or left."""
+        self.waiting = len(calls)
+        self.deadline = deadline
+        for call in calls:
+            call.request = self
+
+    @property
+    def is_batch(self) -> bool:
+        """True if the server answers each of the calls separately."""
+        return self.operation in (WRITE, READ)
+
+    @property
+    def is_costly(self) -> bool:
+        """True if another server would begin slow work again, such as a query or a snapshot."""
+        return self.operation in _COSTLY and not self.is_long_poll
+
+    @property
+    def may_have_happened(self) -> bool:
+        """True if the request changes something, and a server may have received it."""
+        return self.in_doubt or (self.writes and self.connection is not None)
+
+    def fields(self) -> tuple[object, ...]:
+        """Return the message of the next attempt, without the calls that were cancelled."""
+        if self.is_batch:
+            calls = [GAP if call is None else call.data for call in self.calls]
+            if self.session is None:
+                return "look" if self.is_stale else "read", self.read_id, calls
+            return "propose", self.session.header(self.sequence), calls
+        (call,) = filter(None, self.calls)
+        if self.operation == WATCH:
+            return "watch", *call.data, self.is_long_poll, self.read_id
+        if self.operation == "change":
+            return "change", *call.data, self.in_doubt
+        return self.operation, *call.data
+
+
+def in_batches(calls: Sequence[RemoteCall[Any]]) -> list[list[RemoteCall[Any]]]:
+    """Group calls that were made together into those that can share a request."""
+    groups: list[list[RemoteCall[Any]]] = []
+    open_batches: dict[tuple[str, bool, bool], tuple[list[RemoteCall[Any]], int]] = {}
+    for call in calls:
+        kind = call.operation, call.is_patient, call.is_stale
+        if call.operation not in (WRITE, READ):
+            groups.append([call])
+            continue
+        size = len(call.data) + CALL_OVERHEAD_BYTES
+        batch, batch_size = open_batches.get(kind, ([], 0))
+        if (
+            0 < len(batch) < batches.BATCH_CALLS_MAX
+            and batch_size + size <= batches.BATCH_BYTES_MAX
+        ):
+            batch.append(call)
+            open_batches[kind] = batch, batch_size + size
+        else:
+            groups.append([call])
+            open_batches[kind] = groups[-1], size
+    return groups

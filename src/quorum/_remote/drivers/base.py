@@ -1,0 +1,72 @@
+"""The part that all drivers of a client share: performing the effects of its core."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from quorum._remote.core.choice import Dial
+from quorum._remote.core.client import ClientCore, HangUp, Transmit
+from quorum._remote.core.connection import ClientConnection
+from quorum._remote.core.requests import RemoteCall
+
+
+class ClientDriver(ABC):
+    """Runs one core. A subclass reports each event to `_core`, and then calls `_advance`."""
+
+    def __init__(self, core: ClientCore, clock: Callable[[], float]) -> None:
+        self._core, self._now = core, clock
+        self._new_calls: list[RemoteCall[Any]] = []
+        """The calls of this turn of the event loop. They are submitted together."""
+        self._timer_at = inf
+
+    @abstractmethod
+    def close(self) -> None:
+        """Fail all calls and hang up, without waiting. The trio thread calls this."""
+
+    def _submit_new_calls(self) -> None:
+        calls, self._new_calls = self._new_calls, []
+        self._core.submit([call for call in calls if not call.is_over], self._now())
+
+    def _advance(self) -> None:
+        """Step the core and perform its effects, until there are no more."""
+        core = self._core
+        while effects := core.step(self._now()):
+            for effect in effects:
+                if type(effect) is RemoteCall:
+                    self._wake(effect)
+                elif type(effect) is Transmit:
+                    self._transmit(*effect)
+                elif type(effect) is HangUp:
+                    self._hang_up(effect.connection)
+                elif type(effect) is Dial:
+                    self._dial(effect)
+        if core.deadline < self._timer_at:
+            self._timer_at = core.deadline
+            self._set_timer()
+
+    def _on_timer(self) -> None:
+        self._timer_at = inf
+        self._advance()
+
+    @abstractmethod
+    def _wake(self, call: RemoteCall[Any]) -> None:
+        """Let the caller of a call that is over continue."""
+
+    @abstractmethod
+    def _transmit(self, connection: ClientConnection, data: bytes) -> None:
+        """See `Transmit`."""
+
+    @abstractmethod
+    def _hang_up(self, connection: ClientConnection) -> None:
+        """See `HangUp`."""
+
+    @abstractmethod
+    def _dial(self, dial: Dial) -> None:
+        """See `Dial`."""
+
+    @abstractmethod
+    def _set_timer(self) -> None:
+        """Have `_on_timer` called at `_timer_at`, instead of the time that was set before."""

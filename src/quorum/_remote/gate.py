@@ -1,0 +1,91 @@
+"""Applies the rules of a `Guarded` class to the writes of clients, and to operators' requests.
+
+Each check follows a read barrier, so a right that was given or taken holds at once on all servers.
+For the exception see `quorum._objects.guarded`.
+Queries need nothing of this: `Query.run` checks them on the very state that they read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from quorum._objects.guarded import caller_of, check_operator, is_operator
+from quorum._objects.replicated_object import Replicated, Write
+from quorum._trio.server import Server
+from quorum.errors import Denied
+
+R = TypeVar("R")
+
+CLIENT_HOST: Final[ContextVar[str]] = ContextVar("client_host", default="")
+"""The host of the client that the present task serves."""
+
+
+class Gate:
+    """The checks at one server. If it has no guarded object, they let everything pass."""
+
+    def __init__(self, server: Server, machine: Replicated[Any] | None) -> None:
+        self._server = server
+        self._guarded = machine if machine is not None and machine.is_guarded else None
+
+    def caller_of(self, token: str) -> str:
+        """Return the `Call.caller` for a client's token."""
+        return caller_of(token) if self._guarded else ""
+
+    async def screen(self, writes: list[Write | Exception]) -> list[Write | Exception]:
+        """Return the writes of a batch, with an error in place of each one that is denied."""
+        if (machine := self._guarded) is None:
+            return writes
+        host = CLIENT_HOST.get()
+        allowed = [
+            machine.allow_while_open(write, host) if isinstance(write, Write) else write
+            for write in writes
+        ]
+        if None not in allowed:
+            return [write for write in allowed if write is not None]
+        return await self._read(lambda: [_screened(machine, write, host) for write in writes])
+
+    async def check_session(self, sponsor: Write | None) -> None:
+        """Raise `Denied` unless a request for a session shows a write that is allowed.
+
+        Otherwise anybody could fill the log, and push the sessions of others out of their table.
+        A client that leaves shows none, so its session is left to expire.
+        """
+        if self._guarded is None:
+            return
+        if sponsor is None:
+            raise Denied("this class checks its callers: show a write in order to get a session")
+        await self._read(partial(self._guarded.check_write, sponsor, CLIENT_HOST.get()))
+
+    async def check_operator(self, token: str) -> None:
+        """Raise `Denied` unless this is the token of an operator."""
+        if self._guarded is not None:
+            check = partial(check_operator, caller=caller_of(token), host=CLIENT_HOST.get())
+            await self._read(partial(self._guarded.look, check))
+
+    async def hide_traceback(self, error: Exception, write: Write | Exception) -> None:
+        """Remove the traceback from the error of a command, unless an operator has called that."""
+        if self._guarded is not None:
+            caller = write.caller if isinstance(write, Write) else caller_of("")
+            may_see = partial(self._guarded.look, partial(is_operator, caller=caller))
+            if not await self._server.look(may_see):
+                error.__cause__ = None
+
+    def censor(self, problem: str) -> str:
+        """Return what any client may know of a problem whose text can quote stored values."""
+        return "see the server's log" if problem and self._guarded else problem
+
+    async def _read(self, function: Callable[[], R]) -> R:
+        await self._server.read_barrier()
+        return await self._server.look(function)
+
+
+def _screened(machine: Replicated[Any], write: Write | Exception, host: str) -> Write | Exception:
+    try:
+        if isinstance(write, Write):
+            machine.check_write(write, host)
+    except Denied as denial:
+        return denial
+    return write

@@ -1,0 +1,157 @@
+"""A server with the setting `join` finds its cluster at those addresses, and adds itself.
+
+It does so as an ordinary client, so it needs the same rights as an operator. Only a server without
+data adds itself, and only once. So one that an operator has removed stays out.
+
+A server with data compares its cluster with that of the seeds, and stops if they differ.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from logging import INFO, WARNING
+from typing import Final
+
+import trio
+
+from quorum._core.messages import Members
+from quorum._log import log_event
+from quorum._remote.client import connect
+from quorum._remote.core.cluster import KnownCluster
+from quorum._remote.core.connection import Greeting
+from quorum._remote.greetings import Answers, greet_all
+from quorum._trio.server import Server
+from quorum.errors import ConfigError, QuorumError, WrongCluster
+from quorum.net._tcp import TcpLinks
+from quorum.net._tls import BaseTls
+from quorumkit._addresses import Address, format_address
+from quorumkit._cluster_ids import succeeds
+from quorumkit._dialler.policy import DialError
+from quorumkit._nursery import background_tasks
+from quorumkit._outage import Outage
+
+RETRY_SECONDS: Final = 1.0
+ANSWER_SECONDS_MAX: Final = 15.0
+"""The wait for a greeting. It allows for a name server that is silent."""
+START_SECONDS_MAX: Final = 2.0
+"""A silent seed delays a start by this time. It is asked again while the server runs."""
+
+
+async def check_seeds(seeds: Sequence[str], tls: BaseTls | None, ours: Members) -> bool:
+    """Return whether a seed has a cluster. Raise `ConfigError` if they lead away from ours."""
+    cluster = KnownCluster(seeds)
+    return bool(_compare(ours, await greet_all(cluster.names, cluster, tls, START_SECONDS_MAX)))
+
+
+def _compare(ours: Members, answers: Answers) -> list[Greeting]:
+    """Return the greetings from our cluster, or from any if we have none; see `check_seeds`.
+
+    One stray machine among the seeds must not stop a healthy cluster. So a smaller cluster counts
+    only if all seeds lead elsewhere, or if it was recovered from ours. The old servers of a
+    recovered cluster never count.
+    """
+    same: list[Greeting] = []
+    others: dict[Address, Members] = {}
+    for address, answer in answers.items():
+        if isinstance(answer, Greeting) and (their_id := answer.members.cluster_id):
+            if ours.cluster_id in ("", their_id):
+                same.append(answer)
+            elif not succeeds(ours.cluster_id, their_id):
+                others[address] = answer.members
+    for address, theirs in others.items():
+        is_stray = len(others) < len(answers) and len(theirs.everyone) < len(ours.everyone)
+        if not is_stray or succeeds(theirs.cluster_id, ours.cluster_id):
+            raise ConfigError(
+                f"this server stops, because its directory belongs to {_describe(ours)}, but "
+                f"`join` leads to {_describe(theirs)} at {format_address(address)}. To join that "
+                f"cluster, move the directory aside; its data is not merged. Otherwise correct "
+                f"`join`, or stop that server"
+            )
+    return same
+
+
+def _describe(members: Members) -> str:
+    return f"the cluster with ID {members.cluster_id} ({', '.join(members.everyone)})"
+
+
+class Joiner:
+    """Asks the servers at the `seeds` for the cluster, whenever its own server has no leader."""
+
+    def __init__(self, server: Server, links: TcpLinks, seeds: Sequence[str]) -> None:
+        self._server, self._links, self._seeds = server, links, seeds
+        self._has_been_member = False
+        self._adding = trio.Lock()
+
+    async def run(self) -> None:
+        """Run until cancelled. Each seed has its own task, so a silent one delays no other."""
+        async with background_tasks() as nursery:
+            for seed in self._seeds:
+                nursery.start_soon(self._keep_asking, seed)
+            while self._seeds and not await self._is_confirmed():  # noqa: ASYNC110 - it asks others
+                await trio.sleep(RETRY_SECONDS)
+            await trio.sleep_forever()
+
+    async def _is_confirmed(self) -> bool:
+        """Return whether the seeds lead to our cluster. They may have been down at the start."""
+        now, cluster = self._server.statistics(), KnownCluster(self._seeds)
+        if not now.cluster_id:
+            return False
+        answers = await greet_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
+        same = _compare(now.members, answers)
+        return len(same) == len(answers) or any(each.server != now.id for each in same)
+
+    async def _keep_asking(self, seed: str) -> None:
+        outage, name = Outage(), self._server.id
+        while True:
+            now = self._server.statistics()
+            self._has_been_member |= bool(now.cluster_id)
+            try:
+                is_founding = not now.cluster_id and now.members.voters == (name,)
+                if now.leader is None and not (now.removed or is_founding):
+                    await self._ask(seed)
+            except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
+                why, causes = str(error), error.errors if isinstance(error, DialError) else ()
+                if not now.cluster_id and any(isinstance(each, WrongCluster) for each in causes):
+                    raise ConfigError(f"this server stops, as it cannot join: {why}") from error
+                if self._server.leader is None and outage.failed(why, trio.current_time()):
+                    text = "%(server)s cannot join through %(address)s, and keeps trying: %(error)s"
+                    log_event(WARNING, "join_failed", text, server=name, address=seed, error=why)
+            await trio.sleep(RETRY_SECONDS)
+
+    async def _ask(self, seed: str) -> None:
+        """Tell the links where the members are, and add this server if it is new."""
+        cluster = KnownCluster([seed])
+        cluster.id = self._server.statistics().cluster_id
+        answers = await greet_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
+        ((address, greeting),) = answers.items()
+        if not isinstance(greeting, Greeting):
+            raise ConnectionError(greeting)
+        has_cluster = bool(greeting.members.cluster_id)
+        if greeting.server == self._server.id and (cluster.id or not has_cluster):
+            return  # all machines may have the same seeds
+        if not greeting.server or not has_cluster:
+            raise ConnectionError("that server belongs to no cluster yet")
+        own_address = await self._links.announcer.address_towards(greeting.server, address)
+        if greeting.leader is not None:  # otherwise the addresses that it stores may be outdated
+            cluster.learn(greeting.members)
+        for known, name in (cluster.names | {address: greeting.server}).items():
+            self._links.look_for(name, known)
+        async with self._adding:
+            if not self._has_been_member:
+                await self._add_itself(seed, format_address(own_address))
+                self._has_been_member = True
+
+    async def _add_itself(self, seed: str, address: str) -> None:
+        name = self._server.id
+        async with connect(seed, tls=self._links.tls) as client:
+            members = (await client.status()).members
+            if name in members.everyone:
+                return  # it has lost its disk, and the leader sends it the data again
+            for owner in (owner for owner, stored in members.addresses if stored == address):
+                raise ConfigError(
+                    f"{address} is the address of the member {owner}. To take its place, start "
+                    f"this server with the name {owner} and an empty directory"
+                )
+            await client.add_member(name, address)
+        text = "%(server)s has joined the cluster at %(address)s, and votes when it has caught up"
+        log_event(INFO, "joined", text, server=name, address=seed)

@@ -1,0 +1,88 @@
+"""Finds the types of a method's arguments and result, for calls that cross the network."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, get_args, get_origin, get_type_hints
+
+from quorum._objects.commands import CommandMethod, Path, marked
+from quorum._objects.migrations import is_migration
+from quorum._objects.replicated_object import Replicated, part_of
+from quorum.errors import MachineTooOld
+
+CACHED_MAX = 1024
+"""The number of methods whose converters are cached."""
+
+CONTAINER_QUERIES = ("__len__", "__contains__", "__getitem__")
+"""The special methods that count as public."""
+
+
+class _Sized:
+    """Stands in for `len`, which has neither the method's name nor an annotation of its result."""
+
+    def __len__(self) -> int:
+        return 0  # never called: the server finds the method of the replicated class by this name
+
+
+@lru_cache(CACHED_MAX)
+def describe(root: Any, path: Path, method: Callable[..., Any]) -> CommandMethod:
+    """Return the converter for a method of the part at `path`, in an object of the type `root`.
+
+    Without a type (None), the type variables of a generic class stand for plain values.
+    """
+    if method is len:
+        method = _Sized.__len__
+    annotation = root
+    for name in path:
+        annotation = annotation and get_type_hints(get_origin(annotation) or annotation).get(name)
+    known = marked(method) or CommandMethod(method, method.__name__)
+    generic = get_origin(annotation)
+    if generic is None or method.__name__ not in vars(generic):
+        return known
+    return known.of(dict(zip(generic.__parameters__, get_args(annotation), strict=True)))
+
+
+@lru_cache(CACHED_MAX)
+def describe_query(root: Any, path: Path, query: Callable[..., Any]) -> CommandMethod:
+    """Return `describe` for a query; raise TypeError unless a server can find it by its name."""
+    check_query(query)
+    return describe(root, path, query)
+
+
+def check_query(query: Callable[..., Any]) -> None:
+    """Raise TypeError unless a server can find this query by its name."""
+    if query is len:
+        return
+    if marked(query) is not None:
+        raise TypeError(f"{query.__qualname__} is a command: use `do`")
+    if is_migration(query):
+        raise TypeError(f"{query.__qualname__} is a migration: only an upgrade calls it")
+    # A compiled method is no Python function, but it has a name and annotations.
+    is_method = inspect.isfunction(query) or (
+        callable(query)
+        and hasattr(query, "__annotations__")
+        and hasattr(query, "__name__")
+        and not (inspect.ismethod(query) or inspect.isclass(query))
+    )
+    if not is_method or (
+        query.__name__.startswith(("_", "<")) and query.__name__ not in CONTAINER_QUERIES
+    ):
+        raise TypeError(
+            f"a client cannot send {query!r} to the servers: pass a public method of the "
+            f"replicated class, such as `Counter.get`"
+        )
+
+
+def find_query(machine: Replicated[Any], name: str) -> tuple[Path, CommandMethod]:
+    """Return the path and the converter of the query `field.method`.
+
+    Raise `MachineTooOld` if this release has no such method, and TypeError if it is not a query.
+    """
+    *fields, method = name.split(".")
+    path, state = tuple(fields), machine.state
+    query = getattr(type(part_of(state, path)), method, None) if path in machine.paths else None
+    if query is None:
+        raise MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
+    return path, describe_query(machine.state_type, path, query)

@@ -1,0 +1,158 @@
+"""The messages between a client and a server: lists of plain values in CBOR, one in each frame.
+
+    request  [number, operation, argument, ...]
+    reply    [number, None, result]  or  [number, name of the error, its text]
+
+The reply for `CommandFailed` has its details as a fourth value.
+
+A batch of calls is answered by a list of `[position, answer]`. Some of these may come before the
+reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a reply but without the
+number, or None if the call was left out and must be repeated alone.
+
+Each request of an operator has the client's token, which may be empty. A call contains its own.
+
+A client that has given up a watch sends `[another number, "cancel", number]`, and ignores both
+replies.
+
+Replies come in any order. The first request is `hello`; `service` lists the other operations.
+With it, both ends offer their versions (`quorumkit._versions`). Later releases may add values:
+
+    request  [0, "hello", oldest, newest, ...]
+    result   [oldest, newest, members, the server's name, its leader, whether it has room,
+              its release, why it is not ready, the voters that it does not reach,
+              why its state is not saved, ...]
+
+The leader is None if the server is behind. A client moves to the leader only if that has room,
+which means half of `CLIENTS_MAX`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from struct import Struct
+from typing import Any, Final
+
+import cbor2
+
+from quorum import errors
+from quorum._objects.failures import details_for_client
+from quorum.net._client_port import BODY_BYTES_MAX
+from quorum.net._framing import frame
+from quorumkit._errors import reason_of
+from quorumkit._strict_cbor import STRICT
+from quorumkit._versions import Versions, negotiate
+
+VERSIONS: Final = Versions(3, 3)
+
+POLL_SECONDS: Final = 5.0
+"""While watches wait, their server passes a read barrier this often. If that fails, so do they, and
+their clients go elsewhere."""
+
+LONG_POLL_SECONDS: Final = 60.0
+"""A server answers a waiting watch after this time, also if nothing has changed."""
+
+READ_ID_BYTES: Final = 16
+"""The size of the random ID by which a server recognizes the repetition of a read."""
+
+AGE: Final = Struct(">d")
+"""Begins each answer to a `look`, which needs no barrier: the age of the state, in seconds."""
+
+PART: Final = "part"
+
+_ERRORS: Final[dict[str, type[Exception]]] = {
+    kind.__name__: kind
+    for kind in (
+        errors.AppliedWithoutResult,
+        errors.ChangeRefused,
+        errors.CommandFailed,
+        errors.ConfigError,
+        errors.Denied,
+        errors.Indeterminate,
+        errors.MachineTooOld,
+        errors.Overloaded,
+        errors.SessionExpired,
+        errors.SnapshotFailed,
+        errors.Unavailable,
+        TypeError,
+        ValueError,
+    )
+}
+
+
+def pack(*fields: object) -> bytes:
+    """Return the frame of a message; raise ValueError if it is too large."""
+    body = cbor2.dumps(fields)
+    if len(body) > BODY_BYTES_MAX:
+        raise ValueError(
+            f"the request or its reply cannot be sent, it takes more than {BODY_BYTES_MAX} bytes: "
+            f"write or read smaller parts"
+        )
+    return frame(body)
+
+
+def unpack(body: bytes) -> list[Any]:
+    """Return the fields of a message, which begin with its number, or raise `ProtocolError`."""
+    try:
+        fields = cbor2.loads(body, **STRICT)
+    except cbor2.CBORDecodeError as error:
+        raise errors.ProtocolError(f"a malformed message: {error}") from None
+    # On the path of each call, types are compared by hand. A `match` takes ten times as long.
+    if type(fields) is list and fields and type(fields[0]) is int and 0 <= fields[0] < 1 << 64:
+        return fields
+    raise errors.ProtocolError("a message has no valid number; its sender may need an upgrade")
+
+
+def pack_error(number: int, error: Exception) -> bytes:
+    """Return the reply to a request that failed."""
+    return pack(number, *fields_of(error))
+
+
+def fields_of(error: Exception) -> list[Any]:
+    """Encode an error. Unknown classes become `Indeterminate`, because the outcome is unknown."""
+    if isinstance(error, errors.ServerRemoved):
+        error = errors.Unavailable(reason_of(error))
+    names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
+    text = reason_of(error)[:4096].encode(errors="replace").decode()
+    if isinstance(error, errors.CommandFailed):
+        return ["CommandFailed", text, details_for_client(error)]
+    return [next(names, "Indeterminate"), text]
+
+
+def result_of(reply: list[Any]) -> Any:
+    """Return the result in a reply, or raise the error in it."""
+    match reply:
+        case [_, None, result]:
+            return result
+        case _:
+            raise _error_of(reply[1:])
+
+
+def answers_of(answers: object, count: int) -> Iterator[tuple[int, bytes | Exception | None]]:
+    """Decode the answers to a batch of `count` calls. Skip those with an invalid position."""
+    for pair in answers if type(answers) is list else ():
+        if type(pair) is list and len(pair) == 2 and type(pair[0]) is int and 0 <= pair[0] < count:
+            position, answer = pair
+            is_error = answer is not None and type(answer) is not bytes
+            yield position, _error_of(answer) if is_error else answer
+
+
+def _error_of(fields: object) -> Exception:
+    match fields:
+        case ["CommandFailed", str(text), bytes(details)]:
+            return errors.CommandFailed(text, details=details)
+        case [str(name), str(text)] if name in _ERRORS:
+            return _ERRORS[name](text)
+        case _:
+            return errors.Indeterminate("the reply is malformed")
+
+
+def agree(*, client: Versions, server: Versions) -> int:
+    """Return the version that a client and a server use; raise `ConfigError` if there is none."""
+    return negotiate(
+        server,
+        client,
+        protocol="client",
+        we="the server",
+        they="the client",
+        error=errors.ConfigError,
+    )

@@ -1,0 +1,608 @@
+"""The server's side: carries out the requests of clients.
+
+Each request is one attempt. The client retries, and its session makes that safe (thesis 6.3).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property, partial
+from math import inf
+from time import perf_counter
+from typing import Any, Final
+from zlib import crc32
+
+import trio
+from attrs import evolve
+
+from quorum._calls.batches import BATCH_CALLS_MAX
+from quorum._calls.queries import Query, QueryRunner
+from quorum._calls.releases import encode_at_once, encode_call
+from quorum._calls.watches import Watches
+from quorum._core.messages import Index
+from quorum._machine.command_code import command_code_of
+from quorum._machine.session_requests import (
+    HEADER_BYTES,
+    Request,
+    new_session_id,
+    open_request,
+    parse,
+)
+from quorum._machine.state_machine import Failed, Results, StateMachine, WithoutResult, error_of
+from quorum._objects.as_json import SHOW, select, to_json
+from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
+from quorum._objects.guarded import check_operator, split_credential
+from quorum._objects.large_results import digest_of_answer
+from quorum._objects.replicated_object import Replicated, Write
+from quorum._remote import protocol
+from quorum._remote.answers import Answers
+from quorum._remote.gate import CLIENT_HOST, Gate
+from quorum._remote.methods import find_query
+from quorum._trio.server import (
+    Server,
+    call_meters,
+    open_current_snapshot,
+    refuse_if_outvoted,
+)
+from quorum.codec import pack_mark
+from quorum.errors import (
+    CommandFailed,
+    ConfigError,
+    Denied,
+    MachineTooOld,
+    Overloaded,
+    ProtocolError,
+    QuorumError,
+    Unavailable,
+)
+from quorum.health import check
+from quorum.net import _client_port as client_port
+from quorum.net._client_port import BODY_BYTES_MAX
+from quorum.net._connection import Connection
+from quorum.net._link import CarriesClients, Link
+from quorum.net._tcp import TcpLinks
+from quorum.storage import CHUNK_BYTES, StoredSnapshot
+from quorumkit._bridge.callers import Facade
+from quorumkit._errors import first_error
+from quorumkit._nursery import background_tasks
+from quorumkit._versions import Versions
+from quorumkit._waiting_room import WaitingRoom
+
+REQUEST_BYTES_MAX: Final = 128 << 20
+"""Memory for all clients' requests and unsent replies. Further requests fail with `Overloaded`."""
+
+TASK_BYTES: Final = 8 << 10
+"""The overhead that is charged for each request in addition to its size."""
+
+SLOW_SECONDS: Final = 1.0
+"""The answer of a query that takes longer than this is kept for a repetition of the read.
+
+If the query was quick before, it has blocked the event loop, and with it the keepalives. So its
+client may have given up the connection, and will ask again.
+"""
+
+HOLD_SECONDS: Final = 0.01
+"""After queries of a batch have run this long, their answers are sent, and other tasks may run."""
+
+BEHIND_CHECK_SECONDS: Final = 1.0
+"""Seconds between the checks, during a watch, whether this server still gets new entries."""
+
+BARRIER_SECONDS_MAX: Final = 15.0
+"""Waiting watches go elsewhere if a read barrier takes longer, as a read does by default."""
+
+SLOW_ANSWERS_MAX: Final = 8
+"""How many answers of slow queries are kept (see `SLOW_SECONDS`)."""
+
+CROWD_MIN: Final = 100
+GREETING_SECONDS: Final = 0.1
+"""A server with at least so many clients gives them the same greeting for so long."""
+
+
+def accept_clients(
+    server: Server | Facade[Any, Server], links: Link, machine: Replicated[Any] | None = None
+) -> None:
+    """Let `quorum.connect` and `quorum members` reach a server of `open_server`.
+
+    The server may be one of `quorum.aio` or `quorum.blocking`, which have this function, too.
+    `open_replica` calls this by itself. Without its `machine`, clients can only manage members.
+    `links` are `TcpLinks`, or implement `quorum.net.CarriesClients`. Others accept no clients.
+    """
+    inner = server if isinstance(server, Server) else server.inner
+    watches = None if machine is None else Watches(QueryRunner(inner, machine))
+    Service(inner, links, watches).accept_clients()
+
+
+class Service:
+    """Serves all clients of one server."""
+
+    def __init__(self, server: Server, links: Link, watches: Watches | None) -> None:
+        self._server = server
+        self._links = links
+        self._object_watches = watches
+        """None if the server has no replicated object."""
+        self._gate = Gate(server, watches.runner.machine if watches else None)
+        self._watchers = WaitingRoom()
+        self._watch_duty = trio.Lock()
+        """Held by the one client's task that looks after the watches of all clients."""
+        self._next_barrier = self._greeting_expires = -inf
+        self._greeting: list[Any] = []
+        self._clients = self._request_bytes = 0
+        self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
+        """The open snapshot of each client that is taking a backup, and its index."""
+        self._watch_scopes: dict[tuple[Connection, int], trio.CancelScope] = {}
+        """The watches under way, by their client and the number of its request."""
+        self._slow_answers: dict[bytes, bytes] = {}
+        """The answers to the last slow reads, by the ID of the read."""
+
+    def accept_clients(self) -> client_port.ClientPort:
+        """Take the clients of the links, if these carry any. Return the port that serves them."""
+        links = self._links
+        if isinstance(links, TcpLinks):
+            port = links.clients
+        else:
+            port = client_port.ClientPort(self._server.id, None)
+        port.serve = self.serve
+        if isinstance(links, CarriesClients):
+            links.accept_clients(port.serve_stream)
+        return port
+
+    async def serve(self, connection: Connection, names: tuple[str, ...] | None) -> None:
+        """See `quorum.net._client_port.Serve`."""
+        self._clients += 1
+        CLIENT_HOST.set(connection.peer_host)
+        try:
+            async with background_tasks() as nursery:
+                if names is not None:
+                    await self._check_member(connection, names)
+                nursery.start_soon(self._receive, connection, nursery, trio.lowlevel.ParkingLot())
+                async with self._watch_duty:
+                    await self._keep_watches_current(nursery)
+        finally:
+            self._clients -= 1
+            self._end_backup(connection)
+
+    async def _receive(
+        self, connection: Connection, nursery: trio.Nursery, spare: trio.lowlevel.ParkingLot
+    ) -> None:
+        """Receive a request, hand the receiving over to a spare task, and answer the request.
+
+        So the answer begins without a task switch. Afterwards this task becomes the spare one, so a
+        client that makes one call at a time needs no new tasks.
+        """
+        while bodies := await connection.receive():
+            for body in bodies[1:]:
+                nursery.start_soon(self._answer, connection, body)
+            if not spare.unpark():
+                nursery.start_soon(self._receive, connection, nursery, spare)
+            await self._answer(connection, bodies[0])
+            bodies.clear()  # free the requests, which may be large, before this task sleeps
+            if spare:
+                return
+            await spare.park()
+        nursery.cancel_scope.cancel()
+
+    async def _check_member(self, connection: Connection, names: tuple[str, ...]) -> None:
+        if {self._server.id, *self._server.statistics().members.everyone}.isdisjoint(names):
+            error = ConfigError(
+                f"the certificate for {', '.join(names) or 'no name'} is not accepted: add its "
+                f"name to `clients` in the TLS settings of the servers"
+            )
+            connection.send((protocol.pack_error(0, error),))
+            with trio.move_on_after(1):  # time for the client to read the reason
+                while await connection.receive():
+                    pass
+            raise error
+
+    async def _answer(self, connection: Connection, body: bytes) -> None:
+        number, *request = protocol.unpack(body)
+        self._request_bytes += len(body) + TASK_BYTES
+        try:
+            reply = protocol.pack(number, None, await self._perform(request, connection, number))
+        except ProtocolError:
+            raise
+        except Exception as error:  # noqa: BLE001 - no request may stop the server
+            reply = protocol.pack_error(number, error)
+        finally:
+            self._request_bytes -= len(body) + TASK_BYTES
+        await self._send(connection, reply)
+
+    async def _send(self, connection: Connection, reply: bytes) -> None:
+        self._request_bytes += len(reply) + TASK_BYTES
+        try:
+            if self._request_bytes > 2 * REQUEST_BYTES_MAX:
+                raise ProtocolError("too many replies wait until clients read them")
+            await connection.wait_room(len(reply))
+        finally:
+            self._request_bytes -= len(reply) + TASK_BYTES
+        connection.send((reply,))
+
+    def _check_memory(self) -> None:
+        if self._request_bytes > REQUEST_BYTES_MAX:
+            raise Overloaded("too many requests of clients are pending")
+
+    async def _perform(self, request: list[Any], connection: Connection, number: int) -> Any:
+        self._check_memory()
+        server = self._server
+        if _is_batch(request):
+            kind, header, calls = request
+            meter = call_meters(server)["do" if kind == "propose" else "read"]
+            answers = Answers(number, partial(self._send, connection), meter)
+            try:
+                if kind == "propose":
+                    await self._write(header, calls, answers)
+                else:
+                    await self._read(header, calls, answers, is_stale=kind == "look")
+            except Exception as error:
+                answers.count_failure(calls, error)
+                raise
+            return answers.rest
+        match request:
+            case ["hello", int(oldest), int(newest), *_]:
+                protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
+                return self._greet()
+            case ["open_session", *shown]:
+                await self._gate.check_session(self._command(shown[0]) if shown else None)
+                return await server.propose(open_request(new_session_id()))
+            case ["propose", bytes(envelope)] if parse(envelope)[0] is Request.CLOSE:
+                await self._gate.check_session(None)
+                return await server.propose(envelope)
+            case ["cancel", int(watch)]:
+                return await self._cancel(connection, watch)
+            case ["watch", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
+                with self._stoppable(connection, number):
+                    return await self._watch(query, seen, read_id, wait=wait)
+            case ["status"]:
+                await server.read_barrier()
+                return server.leader, server.term, self._members()
+            case _:
+                return await self._perform_for_operator(request, connection)
+
+    async def _perform_for_operator(self, request: list[Any], connection: Connection) -> Any:
+        match request:
+            case ["change", str(old), str(new), str(address), str(token), bool(in_doubt)]:
+                await self._gate.check_operator(token)
+                return await self._change(old, new, address, in_doubt=in_doubt)
+            case ["transfer", str(to), str(token)]:
+                await self._gate.check_operator(token)
+                return await self._server.transfer_leadership(to or None)
+            case ["upgrade", int(version), str(token)]:
+                await self._gate.check_operator(token)
+                return await self._server.upgrade(version)
+            case ["backup", str(token)]:
+                await self._gate.check_operator(token)
+                return await self._begin_backup(connection)
+            case ["backup_part", int(index), int(offset)] if offset >= 0:
+                # Only a connection whose backup was allowed has a snapshot to read.
+                return await self._read_backup(connection, index, offset)
+            case _:
+                raise ProtocolError("it sent an unknown request")
+
+    @contextmanager
+    def _stoppable(self, connection: Connection, number: int) -> Iterator[None]:
+        try:
+            with trio.CancelScope() as self._watch_scopes[connection, number]:
+                yield
+        finally:
+            self._watch_scopes.pop((connection, number), None)
+
+    async def _cancel(self, connection: Connection, number: int) -> None:
+        await trio.lowlevel.checkpoint()  # lets a watch begin that has arrived at the same time
+        if scope := self._watch_scopes.get((connection, number)):
+            scope.cancel()
+
+    def _greet(self) -> list[Any]:
+        """Return the reply to `hello`, which each client repeats every two seconds."""
+        if self._clients < CROWD_MIN or trio.current_time() >= self._greeting_expires:
+            self._greeting = self._new_greeting()
+            self._greeting_expires = trio.current_time() + GREETING_SECONDS
+        return self._greeting
+
+    def _new_greeting(self) -> list[Any]:
+        server, now = self._server, self._server.statistics()
+        leader = None if self._why_behind() else server.leader
+        has_room = self._clients <= client_port.CLIENTS_MAX // 2
+        not_saved = self._gate.censor(now.why_not_saved)
+        status = self._release, check(now).why, self._unconnected(), not_saved
+        return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
+
+    def _unconnected(self) -> list[str]:
+        links = self._links
+        return links.announcer.unconnected_voters() if isinstance(links, TcpLinks) else []
+
+    def _members(self) -> bytes:
+        """Encode the members for a client, with the addresses that only the links know."""
+        members = self._server.statistics().members
+        known = self._links.peer_addresses if isinstance(self._links, TcpLinks) else {}
+        addresses = {name: known[name] for name in members.everyone if name in known}
+        return evolve(members, addresses=(addresses | dict(members.addresses)).items()).to_bytes()
+
+    @cached_property
+    def _release(self) -> str:
+        return "-" if self._object_watches is None else describe_release(self._machine)
+
+    @cached_property
+    def _watches(self) -> Watches:
+        if self._object_watches is None:
+            raise TypeError("this server has no replicated object")
+        return self._object_watches
+
+    @cached_property
+    def _machine(self) -> Replicated[Any]:
+        return self._watches.runner.machine
+
+    async def _write(self, header: bytes, calls: list[bytes], answers: Answers) -> None:
+        """Propose a batch of commands as one entry."""
+        if len(header) != HEADER_BYTES or parse(header)[0] is not Request.COMMAND:
+            raise ProtocolError("it sent calls without the header of a command")
+        writes = list(map(self._command_or_error, calls))
+        screened = await self._gate.screen(writes)
+        refusals = [each for each in screened if isinstance(each, Exception)]
+        if len(refusals) == len(calls):  # then nothing is logged
+            for position, refusal in enumerate(refusals):
+                await answers.add(position, refusal)
+            return
+        try:
+            result = await self._server.propose(header + await self._encode(screened))
+        except CommandFailed as error:  # a single call fails in this way
+            await self._gate.hide_traceback(error, writes[0])
+            raise
+        for position, each in enumerate(result if type(result) is Results else [result]):
+            answer = error_of(each) if isinstance(each, (Failed, WithoutResult)) else each
+            if isinstance(answer, CommandFailed):
+                await self._gate.hide_traceback(answer, writes[position])
+            await answers.add(position, answer)
+
+    async def _encode(self, writes: list[Write | Exception]) -> bytes:
+        """Encode a client's calls for the log.
+
+        A call that would delay or fail the rest of its batch is replaced by `GAP`. The client then
+        sends that call again in a batch of its own.
+        """
+        machine = self._machine
+        if len(writes) == 1 and isinstance(writes[0], Write):
+            return await encode_call(machine, self._server.read_barrier, writes[0])
+        room = machine.call_bytes_max - len(writes) * CALL_OVERHEAD_BYTES
+        encoded = [GAP] * len(writes)
+        for position, write in enumerate(writes):
+            try:
+                own = encode_at_once(machine, write) if isinstance(write, Write) else None
+            except (TypeError, ValueError):
+                continue
+            if own and len(own) <= room:
+                encoded[position] = own
+                room -= len(own)
+        return join_calls(encoded)
+
+    def _command_or_error(self, call: bytes) -> Write | Exception:
+        try:
+            return self._command(call)
+        except TypeError as error:
+            return error
+
+    def _command(self, call: bytes) -> Write:
+        """Decode a client's command. One that the servers do not know would stop all of them."""
+        token, name, plain, schema, is_untyped = _decode_call(call)
+        path, command = self._machine.find_by_name(name)
+        if is_untyped:
+            command.check_untyped_client()
+        try:
+            arguments = command.client_arguments(plain, schema)
+        except Exception as error:
+            raise TypeError(_unreadable(name, error)) from error
+        return Write(path, command, (), arguments, self._gate.caller_of(token))
+
+    async def _read(
+        self, read_id: bytes, calls: list[bytes], answers: Answers, *, is_stale: bool
+    ) -> None:
+        """Answer a batch of queries after one read barrier; concurrently if `in_thread`."""
+        look = self._look_with_age if is_stale else self._look
+
+        async def answer(position: int, call: bytes) -> None:
+            result: bytes | Exception | None = None
+            try:
+                result = await look(self._query(call), b"%s%d" % (read_id, position))
+            except (CommandFailed, Denied, TypeError, ValueError) as error:
+                result = error
+            except Exception:  # leave the answer None, so that the client repeats this query alone
+                if len(calls) == 1:
+                    raise
+            await answers.add(position, result)
+
+        async def answer_at_once(position: int, call: bytes) -> None:
+            self._request_bytes += TASK_BYTES
+            try:
+                await answer(position, call)
+                await answers.flush()
+            finally:
+                self._request_bytes -= TASK_BYTES
+
+        if not is_stale:
+            await self._server.read_barrier()
+        asked = [(position, call) for position, call in enumerate(calls) if call != GAP]
+        if self._machine.in_thread and len(calls) > 1:
+            try:
+                async with trio.open_nursery() as nursery:
+                    for each in asked:
+                        nursery.start_soon(answer_at_once, *each)
+            except ExceptionGroup as errors:  # `except*` would wrap it again before Python 3.11.4
+                raise first_error(errors) from None
+            return
+        began = answers.clock()
+        for each in asked:
+            if answers.clock() - began > HOLD_SECONDS:
+                await answers.flush()
+                await trio.lowlevel.checkpoint()
+                began = answers.clock()
+            await answer(*each)
+
+    async def _look(self, query: Query, read_id: bytes) -> bytes:
+        """Run a query, unless this is the repetition of a slow one."""
+        refuse_if_outvoted(self._server)
+        if (kept := self._slow_answers.get(read_id)) is not None:
+            return kept
+        self._check_memory()  # check again: one entry or barrier can wake many readers at once
+        began = perf_counter()
+        answer: bytes = await self._watches.runner.answer(query)
+        if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
+            self._keep_answer(read_id, answer)
+        return answer
+
+    async def _look_with_age(self, query: Query, read_id: bytes) -> bytes:
+        is_kept = read_id in self._slow_answers  # then it is from an earlier state
+        current_at = -inf if is_kept else self._watches.runner.current_at
+        answer = await self._look(query, read_id)
+        return protocol.AGE.pack(trio.current_time() - current_at) + answer
+
+    async def _watch(self, call: bytes, seen: bytes, read_id: bytes, *, wait: bool) -> Any:
+        """Return the query's answer once its digest is not `seen`; None if the poll ends first."""
+        query = self._query(call)
+        await self._server.read_barrier()
+        if wait:
+            with trio.move_on_after(protocol.LONG_POLL_SECONDS) as poll, self._watchers.waiting():
+                if update := await self._watches.wait(call, query, seen):
+                    self._check_memory()  # one entry can wake many watchers at once
+                    return update.answer
+            if poll.cancelled_caught:
+                return None
+        answer = await self._look(query, read_id)
+        return None if digest_of_answer(answer) == seen else answer
+
+    async def _keep_watches_current(self, nursery: trio.Nursery) -> None:
+        """Send the waiting watches to other servers whenever this one may miss changes."""
+        while True:
+            await trio.sleep(BEHIND_CHECK_SECONDS)
+            if not self._watchers:
+                continue
+            if why := self._why_behind():
+                self._watchers.send_away(Unavailable(why))
+            elif trio.current_time() >= self._next_barrier:
+                self._next_barrier = trio.current_time() + protocol.POLL_SECONDS
+                nursery.start_soon(self._confirm_watches)
+
+    async def _confirm_watches(self) -> None:
+        why = "this server has not caught up with the leader in time"
+        with trio.move_on_after(BARRIER_SECONDS_MAX), suppress(QuorumError):
+            await self._server.read_barrier()
+            return
+        self._watchers.send_away(Unavailable(why))
+
+    def _why_behind(self) -> str:
+        """Return why this server cannot show new entries; an empty text if it can."""
+        statistics = self._server.statistics()
+        is_behind = statistics.leader is None or statistics.removed or statistics.stalled
+        is_outvoted = statistics.difference is not None and statistics.difference.outvoted
+        return check(statistics).why if is_behind or is_outvoted else ""
+
+    def _query(self, call: bytes) -> Query:
+        """Decode a client's query."""
+        token, name, plain, schema, is_untyped = _decode_call(call)
+        caller, host = self._gate.caller_of(token), CLIENT_HOST.get()
+        if name == SHOW:
+            return Query((), _show, (caller, host, plain.get("field")), {}, to_json)
+        path, query = find_query(self._machine, name)
+        if is_untyped:
+            query.check_untyped_client()
+        try:
+            arguments = query.client_arguments(plain, schema)
+        except Exception as error:
+            raise MachineTooOld(_unreadable(name, error)) from error
+        encode = query.encode_query_answer
+        return Query(path, query.method, (), arguments, encode, caller, host, call)
+
+    def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
+        """Keep an answer in case its read is repeated.
+
+        That is still linearizable: the query ran between the caller's first attempt and its result.
+        """
+        if len(read_id) + len(answer) <= BODY_BYTES_MAX:
+            self._slow_answers[read_id] = answer
+        if len(self._slow_answers) > SLOW_ANSWERS_MAX:
+            del self._slow_answers[next(iter(self._slow_answers))]
+
+    async def _begin_backup(self, connection: Connection) -> tuple[bytes, int]:
+        """Open a new snapshot for this client, and return its mark and its size."""
+        mark, snapshot = await open_current_snapshot(self._server)
+        self._end_backup(connection)
+        self._backups[connection] = mark.index, snapshot
+        return pack_mark(mark), snapshot.size
+
+    async def _read_backup(self, connection: Connection, index: Index, offset: int) -> bytes:
+        """Return a part of this client's snapshot, which is closed after its last part."""
+        if connection not in self._backups or self._backups[connection][0] != index:
+            raise Unavailable("the connection has changed during the backup")
+        # Take it out during the read, so that no other task closes it.
+        _, snapshot = opened = self._backups.pop(connection)
+        try:
+            return await snapshot.read(offset, CHUNK_BYTES)
+        finally:
+            if offset + CHUNK_BYTES < snapshot.size and connection not in self._backups:
+                self._backups[connection] = opened
+            else:
+                snapshot.close()
+
+    def _end_backup(self, connection: Connection) -> None:
+        if connection in self._backups:
+            self._backups.pop(connection)[1].close()
+
+    async def _change(self, old: str, new: str, address: str, *, in_doubt: bool) -> int:
+        """Change the members, unless an earlier attempt of the client has done so."""
+        server = self._server
+        await server.read_barrier()
+        now = server.statistics()
+        if now.members.joint or now.members_index > now.commit:
+            raise Overloaded("a membership change is in progress")
+        names = now.members.everyone
+        is_old_leaving = old not in names or (new, old) in now.members.replacing
+        if in_doubt and is_old_leaving and (not new or new in names):
+            return now.members_index
+        if not new:
+            return await server.remove_member(old)
+        if not old:
+            return await server.add_member(new, address)
+        return await server.replace_member(old, new, address)
+
+
+def describe_release(machine: StateMachine) -> str:
+    """Return the version of a machine, and a checksum of its types and of its commands' code."""
+    code = command_code_of(machine)
+    identity = code.identity if code else 0
+    return f"{machine.version} ({crc32(repr((machine.release, identity)).encode()):08x})"
+
+
+def _show(state: object, caller: str, host: str, field: str) -> Any:
+    check_operator(state, caller, host)
+    return select(state, field)
+
+
+def _is_batch(request: list[Any]) -> bool:
+    """Return whether a request is `["propose", "read" or "look", a header, the calls]`."""
+    if tuple(map(type, request)) != (str, bytes, list):  # a `match` takes ten times as long
+        return False
+    kind, _, calls = request
+    is_valid = len(calls) <= BATCH_CALLS_MAX and set(map(type, calls)) == {bytes}
+    return is_valid and kind in ("propose", "read", "look")
+
+
+def _decode_call(data: bytes) -> tuple[str, str, dict[str, Any], bytes | None, bool]:
+    """Return a call's token, name, arguments and their schema, and whether it lacks types."""
+    try:
+        token, call = split_credential(data)
+    except Exception as error:
+        raise TypeError(_unreadable("the call", error)) from error
+    if type(call) is list and tuple(map(type, call)) == (str, dict, bytes):  # as in `_is_batch`
+        return token, call[0], call[1], call[2], False
+    match call:
+        case [str(name), dict(arguments)]:
+            return token, name, arguments, None, False
+        case [str(name), dict(arguments), bytes(schema), True]:
+            return token, name, arguments, schema, True
+        case _:
+            raise TypeError("a call consists of a name and arguments")
+
+
+def _unreadable(name: str, error: Exception) -> str:
+    return (
+        f"the server cannot read the arguments of {name}, {error!r:.200}: use the same class as "
+        f"the servers, and new values only after the upgrade"
+    )

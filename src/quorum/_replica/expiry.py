@@ -1,0 +1,62 @@
+"""The leader's timer for objects whose contents expire (`quorum._objects.expiring`)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from logging import ERROR
+from math import inf
+from typing import Final
+
+import trio
+
+from quorum._log import log_event
+from quorum._trio.server import Server
+from quorum.errors import CommandFailed, Indeterminate, QuorumError, Unavailable
+from quorumkit._nursery import background_tasks
+
+FAILURE_SECONDS: Final = 5.0
+"""The pause after a tick has failed."""
+
+PAUSE_SECONDS_MIN: Final = 0.01
+"""The shortest time between two ticks, so that items which expire together share one tick."""
+
+
+async def expire_while_leading(
+    server: Server, next_expiry: Callable[[], float | None], tick: Callable[[], Awaitable[float]]
+) -> None:
+    """Run `expire_on_time` whenever this server leads, until it stops.
+
+    `next_expiry` reads the local object, and `tick` replicates `Expiring.tick`. Both return
+    cluster time in seconds.
+    """
+    with suppress(QuorumError):
+        seen = await server.wait_role_change()
+        while True:
+            async with background_tasks() as nursery:
+                if server.is_leader:
+                    nursery.start_soon(expire_on_time, server, next_expiry, tick)
+                seen = await server.wait_role_change(seen)
+
+
+async def expire_on_time(
+    server: Server, next_expiry: Callable[[], float | None], tick: Callable[[], Awaitable[float]]
+) -> None:
+    """Propose a tick whenever something is due, until cancelled."""
+    offset = -inf  # trio's time minus cluster time; the first tick measures it
+    while True:
+        due = next_expiry()
+        seconds = inf if due is None else due + offset - trio.current_time()
+        if seconds > 0:
+            with trio.move_on_after(seconds):
+                await server.wait_applied(server.applied_index + 1)
+                continue
+        try:
+            began = trio.current_time()
+            offset = began - await tick()
+        except (Indeterminate, Unavailable):
+            pass
+        except CommandFailed as error:
+            log_event(ERROR, "expiry_failed", "nothing can expire: %(error)s", error=str(error))
+            await trio.sleep(FAILURE_SECONDS)
+        await trio.sleep(PAUSE_SECONDS_MIN)

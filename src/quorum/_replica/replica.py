@@ -1,0 +1,543 @@
+"""A replicated object: an instance of your own class that is the same on every server.
+
+async with open_replica("n1", Counter(), storage=storage, links=links) as replica:
+    await replica.do(Counter.add, 5)
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
+from contextlib import asynccontextmanager
+from functools import partial
+from math import inf
+from random import Random
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
+
+from attrs import evolve
+from trio import current_time, move_on_at, sleep
+from trio.abc import Stream
+
+from quorum._calls.batches import Batches, CallBatch, Postponed, QueuedCall
+from quorum._calls.queries import Query, QueryRunner
+from quorum._calls.releases import activate_release, encode_at_once, encode_call
+from quorum._calls.retry import FinalError, indeterminate, retry
+from quorum._calls.session import LazySession
+from quorum._calls.undo import Claim, Claims, open_claims
+from quorum._calls.watches import Update, Watches
+from quorum._config import Config, tuned
+from quorum._core.messages import NodeId, message_bytes
+from quorum._machine.session_requests import HEADER_BYTES
+from quorum._objects.batch_format import join_calls
+from quorum._objects.commands import CommandMethod, Path, command_of, marked
+from quorum._objects.expiring import Expiring
+from quorum._objects.guarded import caller_of
+from quorum._objects.large_results import decode_command_result, is_large_answer, is_simulated
+from quorum._objects.listeners import never_changes
+from quorum._objects.object_graph import field_names
+from quorum._objects.replicated_object import Replicated, Write, part_of, with_sessions
+from quorum._objects.running import serving
+from quorum._remote.methods import describe_query, find_query
+from quorum._remote.service import Service
+from quorum._replica.expiry import expire_while_leading
+from quorum._trio.server import (
+    Server,
+    call_meters,
+    has_state,
+    loop_of,
+    open_server,
+)
+from quorum.errors import (
+    ConfigError,
+    QuorumError,
+    StateDiffers,
+    Stopped,
+    Unavailable,
+)
+from quorum.net._client_port import ClientPort
+from quorum.net._link import Link
+from quorum.pending._futures import differs
+from quorum.storage import Storage
+from quorumkit._nursery import background_tasks
+from quorumkit._waiting_room import WaitingRoom
+
+S = TypeVar("S")
+T = TypeVar("T")
+P = ParamSpec("P")
+R = TypeVar("R")
+
+WINDOW_MAX: Final = 1024
+"""Commands of one server that may be in flight; others wait. Snapshots contain this number, so it
+must not change."""
+
+RESULT_BYTES_MAX: Final = 8 << 20
+"""The size limit of a result. It equals the default for commands, so any stored value can be
+returned. Snapshots contain this number, too."""
+
+STAMP_INTERVAL: Final = 5.0
+"""The default of `Tuning.stamp_interval` in seconds, for objects that depend on cluster time."""
+
+CONFIRM_SECONDS: Final = 1.0
+"""Seconds between the read barriers that check this server's contact while watches wait."""
+
+TIMEOUTS_MAX: Final = 30
+"""Election timeouts after which a call without success fails, by default."""
+
+
+class Replica(Generic[S]):
+    """A replicated object, or a part of one. Made by `open_replica`; any task may use it.
+
+    Every server accepts commands and reads. They are repeated while there is no leader, until the
+    timeout of `open_replica`; a cancel scope of trio can end them sooner. When the server here has
+    stopped, all methods raise `Stopped`.
+    """
+
+    def __init__(
+        self, session: LocalClient, path: Path = (), *, patient: bool = False, caller: str = ""
+    ) -> None:
+        self.server: Server = session.server
+        """The server in this process: its leader, members and statistics."""
+        self._session = session
+        self._path = path
+        self._patient, self._caller = patient, caller
+        self._in_thread = session.machine.in_thread
+        self._known_queries: dict[object, CommandMethod] = {}
+
+    if not TYPE_CHECKING:  # type checkers say so themselves
+
+        def __getattr__(self, name: str) -> Any:
+            if name == "peek":
+                raise AttributeError("`peek` is gone since 0.6: use `await replica.look(...)`")
+            raise AttributeError(
+                f"a replica has no {name!r}: for a command of its object use `do(Class.{name}, "
+                f"...)`, for anything else `read(lambda it: it.{name})`"
+            )
+
+    async def do(
+        self, command: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Apply a command exactly once on every server, and return its local result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later.
+
+        Raises:
+            TypeError: the object has no such command, or an argument cannot be encoded; nothing was
+                written.
+            ValueError: the cluster does not use the version yet that added the command, an
+                argument or a value in it, or it is above `Config.command_bytes_max`; nothing was
+                written.
+            CommandFailed: the method raised, on every server alike. The error is also an
+                instance of that exception's class.
+            AppliedWithoutResult: it was applied, but its result is too large or would change.
+            Unavailable: it timed out, and nothing was written.
+            Indeterminate: it timed out, and may have been applied, or may yet be.
+            Stopped: the server here has stopped; the text gives the outcome.
+
+        """
+        if not self._caller:
+            return await self._write(command, args, kwargs).result()
+        machine = self._session.machine
+        write = Write(self._path, machine.find(self._path, command), args, kwargs, self._caller)
+        allowed = machine.allow_while_open(write)
+        queued: QueuedCall[R] = self._queue(allowed or write)
+        if allowed is None:
+            await self._session.read_barrier(patient=self._patient)
+            await self.server.look(partial(machine.check_write, write))
+        return await queued.result()
+
+    def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
+        known = self._session.machine.find(self._path, command)
+        return self._queue(Write(self._path, known, args, kwargs, self._caller))
+
+    def _queue(self, call: Write) -> QueuedCall[Any]:
+        session = self._session
+        batches = session.patient_writes if self._patient else session.writes
+        request = encode_at_once(session.machine, call) or call
+        return QueuedCall(
+            batches, partial(_decode_or_postpone, call.command), request, call.command
+        )
+
+    async def do_or_undo(
+        self,
+        act: Callable[[Replica[S]], Awaitable[R]],
+        undo: Callable[[Replica[S], R], Awaitable[object]],
+    ) -> R:
+        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+
+        Use this for a command that takes something, as `wait_item` and `hold` do. Both functions
+        get a replica whose `do` has no timeout, and continue in the background after the caller was
+        cancelled or got `Indeterminate`. They fail only if this server stops, or is cut off until
+        its session expires. They always run in trio.
+        """
+        return await self._claim(act, undo).wait()
+
+    async def read(
+        self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Call `question` on the object after all earlier commands, and return its result.
+
+        The read is linearizable. `question` is a method that changes nothing, or any function of
+        the object. Its result is copied, so changes to it do not reach the object. Raises
+        `Unavailable` if there is no result in time, and `Stopped`.
+        """
+        if not self._in_thread:
+            return await self._read(question, args, kwargs).result()
+        meter, began = self._session.reads.meter, current_time()
+        try:
+            result = await self._read_in_thread(partial(self.look, question, *args, **kwargs))
+        except BaseException as error:
+            meter.record(current_time() - began, error)
+            raise
+        meter.record(current_time() - began)
+        return result
+
+    async def _read_in_thread(self, look: Callable[[], Awaitable[R]]) -> R:
+        session, began = self._session, current_time()
+        await session.read_barrier()
+        with move_on_at(began + session.timeout):
+            return await look()
+        raise Unavailable(
+            f"the read had no result within {session.timeout:g} s: if its query is so slow, raise "
+            f"the `timeout` of `open_replica`"
+        )
+
+    def _read(self, question: Callable[..., R], args: Any, kwargs: Any) -> QueuedCall[R]:
+        """Return the queued read. Only for a state machine that runs in the event loop."""
+        return QueuedCall(self._session.reads, lambda _: self._ask(question, args, kwargs))
+
+    async def look(
+        self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Call `question` on the local object, which may be stale, and return its result.
+
+        It works without a majority. A restarted server shows at least what it had shown before, and
+        waits if it must first get that from the leader. Raises `StateDiffers` while the state is
+        known to be wrong, and `Stopped`.
+        """
+        result: R = await self._session.queries.answer(self._query(question, args, kwargs))
+        return result
+
+    async def look_with_age(
+        self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R, float]:
+        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+
+        The age stays below about a second while the server reaches a majority, and grows otherwise.
+        It is infinite if it is unknown, as after a restart without a majority.
+        """
+        current_at = self._session.queries.current_at
+        return await self.look(question, *args, **kwargs), current_time() - current_at
+
+    def _ask(self, question: Callable[..., R], args: Any, kwargs: Any) -> R:
+        result: R = self._session.queries.answer_or_postpone(self._query(question, args, kwargs))
+        return result
+
+    def _query(self, question: Callable[..., Any], args: Any, kwargs: Any) -> Query:
+        if marked(question) is not None:
+            raise TypeError(f"{command_of(question)} is a command: use `do`")
+        if not self._caller:
+            return Query(self._path, question, args, kwargs)
+        if (known := self._known_queries.get(question)) is None:
+            machine = self._session.machine
+            name = describe_query(machine.state_type, self._path, question).name_at(self._path)
+            _, known = find_query(machine, name)
+            self._known_queries[known.method] = known  # so there is one at most for each method
+        return Query(self._path, known.method, (), known.bind(args, kwargs), caller=self._caller)
+
+    def watch(
+        self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> Watch[R]:
+        """Iterate over the results of `question` on the local object: now and after each change.
+
+            async for total in replica.watch(lambda counter: counter.total): ...
+
+        Of several changes in quick succession only the last may be seen; that one is never missed.
+
+        The watch waits through any outage. While this server has no contact with a majority, its
+        `connected` is false: the last result may be out of date.
+        """
+        return Watch(self._session, self._query(question, args, kwargs))
+
+    async def is_ready(self) -> bool:
+        """Return whether this server does its part; answer a readiness probe with this."""
+        return await self.server.is_ready()
+
+    def with_token(self, token: str) -> Replica[S]:
+        """Return a replica whose calls a `Guarded` class checks, as for a client with this token.
+
+        Its queries must be public methods, and its calls may raise `Denied`. `server` is unchecked.
+        """
+        caller = caller_of(token) if self._session.machine.is_guarded else ""
+        return Replica(self._session, self._path, patient=self._patient, caller=caller)
+
+    def attach(self, value: object) -> None:
+        """Give the checks and queries at this server a value that is not replicated, such as a log.
+
+        They get it from `quorum.lowlevel.attachment()`, possibly in another thread. Commands never
+        see it.
+        """
+        self._session.machine.attachment = value
+
+    async def serve_client(self, stream: Stream) -> None:
+        """Serve a client that has used `open_stream` of `connect`, and close its stream at the end.
+
+        No secret or certificate is checked, so keep strangers out. Cancel it when the server stops.
+        """
+        await self._session.clients.serve_stream(stream, is_trusted=True)
+
+    def part(self, choose: Callable[[S], T]) -> Replica[T]:
+        """Return the replicated object in one of the fields, which is used like the whole one.
+
+        For example, `replica.part(lambda app: app.lock)` returns a lock.
+        """
+        state = self._state
+        chosen = choose(state)
+        for name in field_names(state.__class__) or ():
+            if getattr(state, name) is chosen:
+                path = (*self._path, name)
+                return Replica(self._session, path, patient=self._patient, caller=self._caller)
+        raise TypeError(f"{chosen!r:.100} is not the value of a field of {type(state).__name__}")
+
+    def _claim(
+        self,
+        act: Callable[[Replica[S]], Awaitable[R]],
+        undo: Callable[[Replica[S], R], Awaitable[object]],
+    ) -> Claim[R]:
+        patient = Replica[S](self._session, self._path, patient=True, caller=self._caller)
+        return Claim(self._session.claims, partial(act, patient), partial(undo, patient))
+
+    @property
+    def _look_waits(self) -> bool:
+        return self._in_thread or not has_state(self.server)
+
+    @property
+    def _state(self) -> Any:
+        return part_of(self._session.machine.state, self._path)
+
+
+def _sharing_key(query: Query) -> Hashable:
+    """Return a key that another watch has only if its results are certainly the same."""
+    function, arguments = query.function, (query.caller, *query.args, *query.kwargs.items())
+    if not (isinstance(function, FunctionType) and never_changes(arguments)):
+        return object()
+    # Each evaluation of a lambda makes a new function. They are alike if they capture nothing.
+    captures = function.__closure__ or function.__defaults__ or function.__kwdefaults__
+    identity = function if captures else id(function.__globals__)
+    return identity, len(query.args), arguments, repr(arguments)  # `repr` tells 1 from True
+
+
+class Watch(Generic[R]):
+    """Iterates over the changing results of a query. See `Replica.watch`."""
+
+    def __init__(self, session: LocalClient, query: Query) -> None:
+        self._session, self._server = session, session.server
+        self._query, self._key = query, _sharing_key(query)
+        self._last: Update | None = None
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, in which the last result may be out of date."""
+        return self._session.has_contact and self._server.leader is not None
+
+    def __aiter__(self) -> Watch[R]:
+        return self
+
+    async def __anext__(self) -> R:
+        update = await self._next_update()
+        answer: R = await self._session.queries.copy(update.answer)  # other watches share it
+        self._last = update  # only now, so that a caller that is cancelled misses nothing
+        return answer
+
+    async def _next_update(self) -> Update:
+        session, last, query = self._session, self._last, self._query
+        while True:
+            with session.watchers.waiting():
+                if last is None:
+                    await self._server.wait_applied(0)
+                elif new := await session.watches.wait(
+                    self._key, query, last.fingerprint, last.applied
+                ):
+                    return new
+            index = self._server.applied_index
+            answer = await session.queries.answer(query)
+            if last is None or last.fingerprint != [answer]:
+                return Update(index, answer, [answer])
+
+
+class LocalClient:
+    """Sends the calls of a `Replica` through its own server, in batches and in a session.
+
+    The session is opened for the first command, and again if it has ended.
+    """
+
+    clients: ClientPort
+    """Serves the clients of other processes."""
+
+    def __init__(
+        self,
+        server: Server,
+        machine: Replicated[Any],
+        random: Random,
+        claims: Claims,
+        bytes_max: int,
+    ) -> None:
+        self.server, self.machine, self.claims = server, machine, claims
+        self._random = random
+        self.timeout = claims.timeout
+        self.queries = QueryRunner(server, machine)
+        self.watches = Watches(self.queries)
+        self.watchers = WaitingRoom()
+        self.has_contact = True
+        """False if the last read barrier on behalf of the watches has failed."""
+        self._session = LazySession(self._propose, random, claims.timeout)
+        batches = partial(Batches, claims.nursery, closed=_stopped, bytes_max=bytes_max)
+        writes = partial(batches, meter=call_meters(server)["do"], writes=True)
+        self.writes = writes(partial(self._write, patient=False))
+        self.patient_writes = writes(partial(self._write, patient=True))
+        self.reads = batches(self._read, meter=call_meters(server)["read"], writes=False)
+
+    def _propose(self, request: bytes) -> Awaitable[Any]:
+        return _until_stopped(self.server.propose, request)
+
+    async def _write(self, batch: CallBatch, *, patient: bool) -> None:
+        first, waited = batch.calls[0], batch.waited
+
+        async def catch_up() -> None:
+            nonlocal waited
+            await self.read_barrier(patient=patient)
+            waited = batch.waited
+
+        def attempt(header: bytes) -> Awaitable[Any]:
+            return self._propose(header + join_calls(batch.requests()))
+
+        if type(first.request) is not bytes:
+            first.request = await encode_call(self.machine, catch_up, first.request)
+        answer = await self._session.propose(b"", via=attempt, patient=patient, waited=waited)
+        batch.settle(answer if len(batch.calls) > 1 else [answer])
+
+    async def _read(self, batch: CallBatch) -> None:
+        await self.read_barrier()
+        batch.settle([b""] * len(batch.calls))
+
+    async def read_barrier(self, *, patient: bool = False) -> None:
+        """Wait until the local state machine has applied all commands that have completed."""
+        attempt = partial(_until_stopped, self.server.read_barrier)
+        timeout = inf if patient else self.timeout
+        await retry(attempt, random=self._random, timeout=timeout, writes=False)
+
+    async def keep_watches_current(self) -> None:
+        """Note whether watches may miss changes, and fail them if waiting cannot help."""
+        while True:
+            await sleep(CONFIRM_SECONDS)
+            if self.watchers or not self.has_contact:
+                try:
+                    await self.read_barrier()
+                except Stopped:
+                    return  # a stopped server fails the watches itself
+                except QuorumError as error:
+                    self.has_contact = False
+                    if isinstance(error, StateDiffers):
+                        self.watchers.send_away(error)
+                else:
+                    self.has_contact = True
+
+
+def _decode_or_postpone(command: CommandMethod, answer: bytes) -> Any:
+    """Decode the result of a command, or raise `Postponed` if that would delay heartbeats."""
+    if is_large_answer(answer):
+        decode = partial(command.decode_result, answer)
+        raise Postponed(partial(decode_command_result, decode))
+    return command.decode_result(answer)
+
+
+async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) -> R:
+    """Make an attempt. A server that has stopped or differs may stay so, so do not retry."""
+    try:
+        return await request(*arguments)
+    except StateDiffers:
+        raise FinalError(_differs) from None
+    except Stopped as error:
+        raise FinalError(partial(_stopped, kind=type(error))) from None
+
+
+def _stopped(in_doubt: bool, kind: type[Stopped] = Stopped) -> Stopped:  # noqa: FBT001 - see FinalError
+    return kind("this server has stopped: ask another one", in_doubt=in_doubt)
+
+
+@asynccontextmanager
+async def open_replica(
+    id: NodeId,
+    state: S,
+    *,
+    storage: Storage,
+    links: Link,
+    config: Config = Config(),  # noqa: B008 - a frozen value
+    random: Random | None = None,
+    check: int = 0,
+    timeout: float | None = None,  # noqa: ASYNC109 - it limits each call, not this function
+) -> AsyncIterator[Replica[S]]:
+    """Run a server with a replicated object for as long as the `async with` block.
+
+    Args:
+        id, storage, links, config, random, check: see `open_server`. Commands are always forwarded
+            to the leader (`Config.forward`). `TcpLinks` also accept clients (`quorum.connect`).
+        state: a new object whose class marks its commands (see `quorum._objects.commands`). The
+            server restores its content from snapshot and log. Use the replica instead of this
+            object from now on.
+        timeout: seconds after which a call without success fails; None: 30 election
+            timeouts; `math.inf`: never.
+
+    """
+    timeout = TIMEOUTS_MAX * config.election_timeout if timeout is None else timeout
+    bytes_max = config.command_bytes_max - HEADER_BYTES
+    sessions = with_sessions(
+        state,
+        call_bytes_max=bytes_max,
+        window_max=WINDOW_MAX,
+        result_bytes_max=RESULT_BYTES_MAX,
+    )
+    machine = cast("Replicated[S]", sessions.machine)
+    expiring = [path for path in machine.paths if isinstance(part_of(state, path), Expiring)]
+    if expiring and machine.in_thread:
+        raise ConfigError("an object with locks or leases cannot be `in_thread`")
+    if machine.uses_moments and config.tuning.stamp_interval is None:
+        config = tuned(config, stamp_interval=STAMP_INTERVAL)
+    async with (
+        open_server(
+            id,
+            sessions,
+            storage=storage,
+            links=links,
+            config=evolve(config, forward=True),
+            random=random,
+            check=check,
+            timeout=timeout,
+        ) as server,
+        background_tasks() as nursery,
+        open_claims(timeout) as claims,
+    ):
+        batch_bytes = min(bytes_max, config.message_bytes_max - message_bytes(1, HEADER_BYTES))
+        session = LocalClient(server, machine, random or Random(), claims, batch_bytes)
+        nursery.start_soon(session.keep_watches_current)
+        nursery.start_soon(session.queries.measure_age)
+        await nursery.start(activate_release, server, machine)
+        for path in expiring:
+            nursery.start_soon(_expire, Replica(session, path))
+        if not is_simulated():
+            loop_of(server).try_snapshots(lambda outer: outer.machine.digest_with_trial())
+        session.clients = Service(server, links, session.watches).accept_clients()
+        with serving(machine.holds):
+            yield Replica(session)
+
+
+async def _expire(part: Replica[Expiring]) -> None:
+    """Run the expiry timer of one part of the replicated object."""
+    await expire_while_leading(
+        part.server,
+        next_expiry=lambda: part._state.next_expiry(),  # noqa: SLF001, PLW0108 - `look` may wait
+        tick=lambda: part.do(Expiring.tick),
+    )
+
+
+def _differs(in_doubt: bool) -> Exception:  # noqa: FBT001 - see FinalError
+    return indeterminate("this server answers no more", differs()) if in_doubt else differs()

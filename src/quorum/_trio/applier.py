@@ -1,0 +1,560 @@
+"""Applies committed entries to the state machine, and restores it from snapshots.
+
+A short run of entries is applied within the step of the loop that committed it, and all its callers
+are woken together. Longer runs, snapshots and restores go through a task that lets other tasks run
+between slices, so that heartbeats are not late. Effects are always performed in order. A *run* is a
+sequence of consecutive entries, and a *slice* is the part of a run that is applied without a pause.
+
+Some state machines have a thread of their own. If a caller on this server is waiting, the loop
+gives that thread a short run and blocks briefly for the results; if they take longer, the task
+takes over the wait. If no caller is waiting, several runs are collected and passed on together.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from contextvars import Context
+from functools import partial
+from itertools import accumulate, count
+from logging import WARNING
+from time import perf_counter
+from typing import Any, NamedTuple, TypeAlias
+
+import trio
+
+from quorum._core.effects import Apply, Restore, Snapshot
+from quorum._core.events import EntriesApplied, Recovered
+from quorum._core.messages import Entries, Index, Kind, Members, SnapshotMark, read_version
+from quorum._log import log_event
+from quorum._machine.command_code import UnreadableCall
+from quorum._machine.state_machine import (
+    StateMachine,
+    resume_version,
+    switch_version,
+)
+from quorum._trio.digest_taker import DigestTaker
+from quorum._trio.futures import PendingTasks, Waiter
+from quorum._trio.inbox import Inbox
+from quorum._trio.machine_host import CHECKPOINT, SHORT_SECONDS, MachineHost
+from quorum._trio.recorder import Recorder
+from quorum._trio.snapshot_taker import SnapshotTaker
+from quorum.errors import MachineFailed, SnapshotFailed, StorageError
+from quorum.pending._futures import MakeError
+from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
+from quorum.storage._worker_thread import Job
+
+Order: TypeAlias = Apply | Restore | Snapshot
+"""The effects for the state machine."""
+
+SLOW_SECONDS = 0.1
+"""If a run of commands takes longer, a warning is logged, because it delays heartbeats."""
+
+SLICE_ENTRIES_MAX = 1024
+SLICE_BYTES_MAX = 128 * 1024
+"""The limits of one slice, after which other tasks may run.
+
+An entry above the byte limit is a slice of its own. The bytes are limited too, because one large
+entry often contains many commands.
+"""
+
+GATHER_SECONDS = 0.05
+"""How long entries are collected for a state machine in a thread, while no caller waits for them.
+
+A follower then needs fewer calls to the thread, and the machine fewer transactions.
+"""
+
+
+class _Started(NamedTuple):
+    """A run that the machine's thread is applying."""
+
+    entries: Entries
+    job: Job[Sequence[Any]]
+
+
+class _Pause(NamedTuple):
+    """A request to leave the machine alone, between these two events."""
+
+    begun: trio.Event
+    ended: trio.Event
+
+
+def _reraise(error: Exception) -> None:
+    raise error
+
+
+class Applier:
+    """Performs the `Apply`, `Restore` and `Snapshot` effects for one state machine."""
+
+    def __init__(
+        self,
+        host: MachineHost,
+        storage: Storage,
+        pending: PendingTasks,
+        inbox: Inbox,
+        snapshots: SnapshotTaker,
+        *,
+        digests: DigestTaker | None = None,
+        recorder: Recorder | None = None,
+        wait_durable: Callable[[SnapshotMark], Awaitable[None]] | None = None,
+        on_unreadable_call: Callable[[UnreadableCall], None] = _reraise,
+    ) -> None:
+        self.index: Index = 0
+        """The machine has applied all entries up to this one."""
+        self.has_state = True
+        """False from `discard_state` until the leader's snapshot is restored."""
+        self.is_settled = True
+        """False while the machine is being changed, so that its state is not that at `index`."""
+        self._recorder = recorder
+        self._host, self._machine = host, host.machine
+        self._is_threaded = host.thread is not None
+        self._gathering: trio.CancelScope | None = None
+        self._wait_durable, self._on_unreadable_call = wait_durable, on_unreadable_call
+        self.version = 1
+        """The active version of the state machine (`StateMachine.version`) at `index`."""
+        self._storage = storage
+        self._pending = pending
+        self._inbox = inbox
+        self._snapshots = snapshots
+        self._clock = trio.lowlevel.current_clock()
+        self._seconds = 0.0
+        """The time spent applying commands since the last report to the snapshot schedule."""
+        self._digests = digests
+        self._effects: deque[Order | _Started | _Pause | DigestTaker] = deque()
+        """The queued effects, oldest first.
+
+        A `DigestTaker` in the queue means "take a digest now".
+        """
+        self._has_effects = trio.Event()
+        self._watchers: list[tuple[Index, int, Waiter]] = []
+        """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
+        self._watcher_numbers = count()
+
+    def perform(self, order: Order) -> Sequence[EntriesApplied]:
+        """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
+        if (
+            self._effects
+            or not self.has_state
+            or (self._is_threaded and not self._is_awaited)
+            or type(order) is not Apply
+            or not _is_one_slice(order.entries)
+            or (self._digests and self._digests.due_after(order.entries))
+        ):
+            self._enqueue(order)
+            return ()
+        try:
+            return self._apply_at_once(order.entries)
+        except UnreadableCall as error:
+            self._on_unreadable_call(error)
+            return ()
+
+    def _apply_at_once(self, entries: Entries) -> Sequence[EntriesApplied]:
+        self.is_settled = False
+        if self._host.thread is None:
+            results = self._results(entries)
+        else:
+            job = self._host.thread.start(partial(self._apply_in_place, entries))
+            if not job.ends_within(SHORT_SECONDS):
+                self._enqueue(_Started(entries, job))
+                return ()
+            results = job.result_now()
+        self._report(entries, results)
+        return (EntriesApplied(self.index),)
+
+    def hurry(self) -> None:
+        """Apply the entries that are being collected now, because a caller may need them."""
+        if self._gathering is not None:
+            self._gathering.cancel()
+
+    @property
+    def _is_awaited(self) -> bool:
+        return bool(len(self._pending) or self._watchers)
+
+    def _enqueue(self, order: Order | _Started | _Pause) -> None:
+        """Queue an effect. Short runs that wait for a thread are joined, to save calls to it."""
+        effects = self._effects
+        under_way = 1 if self._gathering is None else 0
+        if self._is_threaded and len(effects) > under_way:
+            match effects[-1], order:
+                case Apply(first), Apply(second) if _is_one_slice(first):
+                    effects.pop()
+                    order = Apply(_joined(first, second))
+        effects.append(order)
+        if self._gathering is not None and not self._has_room():
+            self.hurry()
+        self._has_effects.set()
+
+    async def resume(self, mark: SnapshotMark) -> None:
+        """Continue after the entry of this mark, which a state machine on disk already contains."""
+        await self._resume_version(mark)
+        self.index = mark.index
+        if self._digests is not None:
+            self._digests.restored(mark)
+
+    async def replay(self, found: Recovered) -> None:
+        """Restore a storage's snapshot, and apply its whole log, committed or not."""
+        if kept := self._host.mark_in(found):
+            await self.resume(kept)
+        elif found.mark.index:
+            await self._restore(found.mark)
+        await self._apply_slices(found.entries.slice(self.index + 1, found.entries.last + 1))
+
+    async def restore(self, mark: SnapshotMark) -> None:
+        """Before the server starts: restore the storage's current snapshot, if it has one."""
+        if mark.index:
+            await self._restore(mark)
+
+    async def replay_run(self, entries: Entries) -> None:
+        """Apply again entries that were applied before the restart.
+
+        The server is not running yet.
+        """
+        for run in _slices(entries):
+            await self._apply(run)
+            await trio.lowlevel.checkpoint()
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Wait for the queued effects, and perform no further ones during the block."""
+        pause = _Pause(trio.Event(), trio.Event())
+        self._enqueue(pause)
+        try:
+            await pause.begun.wait()
+            yield
+        finally:
+            pause.ended.set()
+
+    def discard_state(self) -> None:
+        """Hide the state from readers, because it may be wrong, until a `Restore` replaces it."""
+        self.has_state, self.index = False, 0
+        if self._recorder is not None:
+            self._recorder.is_recording = False
+        if self._digests is not None:
+            self._digests.restored(SnapshotMark())
+
+    async def wait(self, index: Index) -> None:
+        """Wait until the machine has applied the entry at `index`."""
+        if self.index >= index:
+            await trio.lowlevel.checkpoint()
+            return
+        watcher = (index, next(self._watcher_numbers), Waiter())
+        insort(self._watchers, watcher)
+        self.hurry()
+        try:
+            await watcher[2].wait()
+        except trio.Cancelled:
+            at = bisect_left(self._watchers, watcher)
+            # The watcher is already gone if its entry was applied meanwhile.
+            if watcher in self._watchers[at : at + 1]:
+                del self._watchers[at]
+            raise
+
+    def close(self, error: MakeError) -> None:
+        """Give this error to all callers of `wait`: nothing more will be applied."""
+        for _, _, waiter in self._watchers:
+            waiter.fail(error())
+        self._watchers.clear()
+        for effect in self._effects:
+            if isinstance(effect, _Pause):
+                effect.begun.set()
+
+    async def run(self) -> None:
+        """Perform the queued effects, until cancelled or until one fails."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._snapshots.schedule.run)
+            if self._digests is not None:
+                self._digests.start(nursery, partial(self._order_digest, self._digests))
+            while True:
+                await self._has_effects.wait()
+                await self._gather()
+                while self._effects:
+                    try:
+                        await self._perform_oldest(nursery)
+                    except UnreadableCall as error:
+                        self._on_unreadable_call(error)
+                    self._effects.popleft()
+                self._has_effects = trio.Event()
+
+    async def _perform_oldest(self, nursery: trio.Nursery) -> None:
+        match self._effects[0]:
+            case Apply() | DigestTaker() if not self.has_state:
+                pass  # it was ordered before the core learned that the state is discarded
+            case Snapshot(mark) if not self.has_state:
+                self._snapshots.skip(mark)
+            case Apply(entries):
+                await self._apply_slices(entries)
+            case _Started(entries, job):
+                self._report(entries, await job.result())
+                self._inbox.put(EntriesApplied(self.index))
+            case Restore(mark):
+                await self._install(mark)
+            case Snapshot(mark):
+                if self._recorder is not None:
+                    self._recorder.snapshot_begun()
+                await self._snapshots.take(mark, nursery)
+            case _Pause(begun, ended):
+                begun.set()
+                await ended.wait()
+            case DigestTaker() as digests:
+                await digests.take()
+
+    async def _gather(self) -> None:
+        """Wait for more entries, if a thread is to get a short run that nobody waits for."""
+        if self._is_threaded and not self._is_awaited and self._has_room():
+            with trio.move_on_after(GATHER_SECONDS) as self._gathering:
+                await trio.sleep_forever()
+            self._gathering = None
+
+    def _has_room(self) -> bool:
+        """Return whether more entries can be gathered: the queue is one run of at most a slice."""
+        first = self._effects[0]
+        return len(self._effects) == 1 and type(first) is Apply and _is_one_slice(first.entries)
+
+    def _order_digest(self, digests: DigestTaker) -> None:
+        if not self._effects:
+            self._effects.append(digests)
+            self._has_effects.set()
+
+    async def _apply_slices(self, entries: Entries) -> None:
+        for run in _slices(entries):
+            await self._apply_with_digests(run)
+            self._inbox.put(EntriesApplied(self.index))
+            await trio.lowlevel.checkpoint()
+
+    async def _apply_with_digests(self, entries: Entries) -> None:
+        while entries and self._digests and (index := self._digests.due_after(entries)):
+            await self._apply(entries.slice(entries.first, index + 1))
+            await self._digests.take()
+            entries = entries.slice(index + 1, entries.last + 1)
+        if entries:
+            await self._apply(entries)
+
+    async def _apply(self, entries: Entries) -> None:
+        self.is_settled = False
+        apply = partial(self._apply_in_place, entries)
+        self._report(entries, await self._host.call(apply, is_awaited=self._is_awaited))
+
+    def _apply_in_place(self, entries: Entries) -> Sequence[Any]:
+        """Apply entries, and update `host.index`. Call this in the thread of the state machine."""
+        results = self._results(entries)
+        self._host.index = entries.last
+        return results
+
+    def _report(self, entries: Entries, results: Sequence[Any]) -> None:
+        """Record that these entries are applied, and give the results to the waiting callers."""
+        self.index, self.is_settled = entries.last, True
+        self._snapshots.schedule.applied(len(results), self._seconds)
+        self._seconds = 0.0
+        if self._digests is not None:
+            self._digests.applied(entries, results)
+        if self._recorder is not None:
+            self._recorder.applied(entries)
+        if self._host.observer is not None:
+            self._host.observer.applied(self._machine, entries, results)
+        self._pending.applied(entries, results)
+        if not entries.only_commands():
+            for index, payload in entries.of_kind(Kind.MEMBERS):
+                if not Members.from_bytes(payload).joint:
+                    self._pending.configured(index)
+        self._wake_watchers()
+
+    def _results(self, entries: Entries) -> Sequence[Any]:
+        """Apply entries, and return one result for each.
+
+        Entries that are not commands give None.
+        """
+        if entries.only_commands():
+            return self._apply_commands(entries)
+        results: list[Any] = []
+        start = entries.first
+        for index, kind in enumerate(entries.kinds, entries.first):
+            if kind != Kind.COMMAND:
+                if start < index:
+                    results += self._apply_commands(entries.slice(start, index))
+                if kind == Kind.VERSION:
+                    at = index - entries.first
+                    version = read_version(entries.payloads[at])
+                    self._switch_version(version, index, entries.stamps[at])
+                results.append(None)
+                start = index + 1
+        if start <= entries.last:
+            results += self._apply_commands(entries.slice(start, entries.last + 1))
+        return results
+
+    def _switch_version(self, version: int, index: Index, stamp: int) -> None:
+        began = self._clock.current_time()
+        try:
+            switch_version(self._machine, self.version, version, index, stamp)
+            self._seconds += self._clock.current_time() - began
+            self._host.sync(index)
+            self.version = version
+        except MachineFailed:
+            raise
+        except Exception as error:
+            raise MachineFailed(
+                f"the state machine raised {error!r} while switching to version {version} at "
+                f"entry {index}; the server stops: correct the machine, then restart"
+            ) from error
+
+    def _apply_commands(self, run: Entries) -> Sequence[Any]:
+        began = perf_counter()  # not trio's clock: it stands still in simulations
+        began_by_trio = self._clock.current_time()
+        try:
+            # This may run in a caller's task, whose context variables must not reach the machine.
+            results = Context().run(self._machine.apply, run)
+        except MachineFailed:
+            raise
+        except Exception as error:
+            raise MachineFailed(
+                f"the state machine raised {error!r} while applying entries {run.first} to "
+                f"{run.last}; its state can no longer be trusted, the server stops: free memory "
+                f"or disk space, or correct the machine. After a restart it applies them again"
+            ) from error
+        count = len(results) if hasattr(results, "__len__") else "no list of"
+        if count != len(run.terms):
+            raise MachineFailed(
+                f"the state machine returned {count} results for {len(run)} commands, "
+                f"entries {run.first} to {run.last}; the server stops: correct the machine, then "
+                f"restart it"
+            )
+        self._seconds += self._clock.current_time() - began_by_trio
+        seconds = perf_counter() - began
+        if seconds > SLOW_SECONDS and not self._is_threaded:
+            log_event(
+                WARNING,
+                "slow_apply",
+                "the state machine took %(seconds).1f s for entries %(first)d to %(last)d, "
+                "and this server did nothing else meanwhile, heartbeats "
+                "included: do slow work before a command is proposed, or give the machine a "
+                "thread (see StateMachine.in_thread)",
+                seconds=seconds,
+                first=run.first,
+                last=run.last,
+            )
+        return results
+
+    async def _resume_version(self, mark: SnapshotMark) -> None:
+        if mark.version != self.version:
+            await self._host.call(partial(resume_version, self._machine, mark.version, mark.index))
+            self.version = mark.version
+
+    async def _install(self, mark: SnapshotMark) -> None:
+        """Perform a `Restore`, once the log has durably adopted the snapshot if that matters.
+
+        A state machine on disk, and the record of applied entries, have files of their own. After a
+        crash, those files must not be ahead of the log.
+        """
+        is_repair = not self.has_state or (self._recorder and self._recorder.difference)
+        if self._wait_durable and (self._host.directory is not None or is_repair):
+            await self._wait_durable(mark)
+        await self._restore(mark)
+        if self._recorder is not None and not self._recorder.is_recording and self.has_state:
+            await self._recorder.begin()
+
+    async def _restore(self, mark: SnapshotMark) -> None:
+        is_on_disk, self.is_settled = self._host.directory is not None, False
+        await self._resume_version(mark)
+        try:
+            snapshot = await self._storage.open_snapshot(mark)
+        except StorageError:
+            if self._skip_to_next_restore():  # a newer snapshot has replaced this one
+                return
+            raise
+        try:
+            await self._host.check_restorable(mark, snapshot)
+            began = trio.current_time()
+            await self._put_in_place(mark, snapshot)
+            self._snapshots.schedule.restored(trio.current_time() - began)
+        except (StorageError, MachineFailed):
+            raise
+        except Exception as error:
+            raise MachineFailed(
+                f"the state machine raised {error!r} while restoring the snapshot at index "
+                f"{mark.index}; the server stops: correct the machine, then restart"
+            ) from error
+        finally:
+            snapshot.close()
+        if is_on_disk:
+            # The machine's own files have the state now, so a checkpoint can replace the full
+            # snapshot. If that fails, only disk space is wasted.
+            with suppress(SnapshotFailed):
+                await self._storage.save_snapshot(mark, CHECKPOINT)
+        self._pending.skipped(mark.index, mark.term)
+        if not mark.members.joint:
+            self._pending.configured(mark.index)
+        self.index, self.has_state, self.is_settled = mark.index, True, True
+        if self._digests is not None:
+            self._digests.restored(mark)
+        if self._recorder is not None:
+            self._recorder.restored(mark)
+        if self._host.observer is not None:
+            self._host.observer.restored(self._machine, mark.index)
+        self._inbox.put(EntriesApplied(mark.index))
+        self._wake_watchers()
+
+    async def _put_in_place(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:
+        def chunks() -> Iterator[bytes]:
+            for offset in range(0, snapshot.size, CHUNK_BYTES):
+                yield trio.from_thread.run(snapshot.read, offset, CHUNK_BYTES)
+
+        def finish() -> None:
+            put_in_place()
+            self._host.sync(mark.index)
+
+        machine = self._machine
+        if type(machine).restore_chunks is not StateMachine.restore_chunks:
+            put_in_place = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
+        else:  # the machine decodes nothing in advance, so a thread would not help
+            put_in_place = partial(machine.restore, await snapshot.read(0, snapshot.size))
+        await self._host.call(finish)
+
+    def _skip_to_next_restore(self) -> bool:
+        """Drop the effects between the current `Restore` and the next one, if there is one."""
+        orders = self._effects
+        if sum(isinstance(order, Restore) for order in orders) <= 1:
+            return False
+        while not isinstance(skipped := orders[1], Restore):
+            del orders[1]
+            if isinstance(skipped, Snapshot):
+                self._snapshots.skip(skipped.mark)
+            elif isinstance(skipped, _Pause):
+                orders.append(skipped)
+        return True
+
+    def _wake_watchers(self) -> None:
+        while self._watchers and self._watchers[0][0] <= self.index:
+            self._watchers.pop(0)[2].settle(self.index)
+
+
+def _slices(entries: Entries) -> Iterator[Entries]:
+    start = 0
+    while start < len(entries):
+        stop = _slice_end(entries, start)
+        yield entries.slice(entries.first + start, entries.first + stop)
+        start = stop
+
+
+def _slice_end(entries: Entries, start: int) -> int:
+    """Return the end of the slice that begins at `start`. Both are positions in `entries`."""
+    payloads = entries.payloads[start : start + SLICE_ENTRIES_MAX]
+    if sum(map(len, payloads)) <= SLICE_BYTES_MAX:
+        return start + len(payloads)
+    sizes = accumulate(map(len, payloads))
+    return start + max(1, bisect_right(list(sizes), SLICE_BYTES_MAX))
+
+
+def _joined(first: Entries, second: Entries) -> Entries:
+    return Entries(
+        first.first,
+        (*first.terms, *second.terms),
+        (*first.stamps, *second.stamps),
+        first.kinds + second.kinds,
+        (*first.payloads, *second.payloads),
+    )
+
+
+def _is_one_slice(entries: Entries) -> bool:
+    count = len(entries.terms)
+    return count == 1 or _slice_end(entries, 0) == count

@@ -1,0 +1,87 @@
+"""Backups: snapshot files (`quorum.storage._snapshot_file`) at a path that the user chooses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+
+from quorum._core.messages import SnapshotMark
+from quorum._machine.session_snapshot import wrapped_offset
+from quorum.errors import StorageError
+from quorum.storage import CHUNK_BYTES, StoredSnapshot
+from quorum.storage._backup_target import choose_target, is_of_registry, raise_if_saved_beside
+from quorum.storage._disk import Disk, RealDisk, Source
+from quorum.storage._snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
+from quorumkit._durable_files import unfinished_path
+from quorumkit._progress import note_progress
+
+T = TypeVar("T")
+
+_OLD_STORE = b"catalog/4\n"
+"""Begins the state of a registry of release 0.5, which was no replicated object."""
+OLD_REGISTRY = (
+    "is a backup of a registry of release 0.5, which this release cannot read. Restore it with "
+    "0.5, start this release beside that with an empty directory, and copy the data with `catalog "
+    "import-consul`; see the changelog"
+)
+
+
+async def write_backup(
+    path: Path, mark: SnapshotMark, snapshot: StoredSnapshot, disk: Disk | None
+) -> None:
+    """Copy a snapshot to a file, durably. After an error an earlier file of this name is intact.
+
+    The real disk is written in threads, a simulated one directly.
+    """
+
+    async def run(call: Callable[[], T]) -> T:
+        return await trio.to_thread.run_sync(call) if disk is None else call()
+
+    target = await run(partial(choose_target, path, mark.members.cluster_id, mark.index, disk))
+    unfinished = unfinished_path(path)
+    draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
+    try:
+        for offset in range(0, snapshot.size, CHUNK_BYTES):
+            note_progress("saving the backup", offset, snapshot.size)
+            await run(partial(draft.write, await snapshot.read(offset, CHUNK_BYTES)))
+        await run(partial(draft.save, target.name))
+    finally:
+        draft.discard()
+    raise_if_saved_beside(path, target)
+
+
+@contextmanager
+def open_backup(
+    path: Path, disk: Disk | None = None
+) -> Iterator[tuple[SnapshotMark, Iterator[bytes]]]:
+    """Check a backup, and yield its mark and the chunks of its state. This blocks."""
+    with closing((disk or RealDisk()).open(path)) as source:
+        yield check_backup(str(path), source)
+
+
+def check_backup(name: str, source: Source) -> tuple[SnapshotMark, Iterator[bytes]]:
+    """Return the mark of a backup and the chunks of its state, or raise `StorageError`."""
+    if is_of_registry(source):
+        raise StorageError(f"{name} {OLD_REGISTRY}")
+    check_snapshot_format(name, source)
+    note_progress("checking the backup")
+    try:
+        backup = check_snapshot(source)
+    except ValueError as error:
+        raise StorageError(f"{name} is not an intact backup: {error}") from None
+    data = SnapshotFile(source, backup.start, backup.size)
+    state_at = wrapped_offset(data.read(0, CHUNK_BYTES))
+    if state_at < data.size and data.read(state_at, len(_OLD_STORE)) == _OLD_STORE:
+        raise StorageError(f"{name} {OLD_REGISTRY}")
+    return backup.mark, _chunks_of(data)
+
+
+def _chunks_of(data: SnapshotFile) -> Iterator[bytes]:
+    for offset in range(0, data.size, CHUNK_BYTES):
+        note_progress("restoring the backup", offset, data.size)
+        yield data.read(offset, CHUNK_BYTES)

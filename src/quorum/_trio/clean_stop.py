@@ -1,0 +1,82 @@
+"""The steps of a server when its `async with` block ends, also by an error or a cancellation.
+
+First a leader transfers its leadership, so that the others need not wait for an election. Then,
+when its port is closed, the server saves a snapshot and deletes the log before it. So the next
+start runs no old command again, and the user may edit the code of the commands meanwhile.
+"""
+
+from __future__ import annotations
+
+from logging import WARNING
+from typing import Final
+
+import trio
+
+from quorum._core.effects import Trim
+from quorum._core.extensions.statistics import Statistics
+from quorum._core.messages import SnapshotMark
+from quorum._log import log_event
+from quorum._machine.state_machine import SnapshotData
+from quorum._trio.loop import Loop
+
+SAVE_SECONDS_MAX: Final = 60.0
+"""The time for which a stopping server waits for its disk, which may just have begun to hang.
+
+The journal cannot interrupt a write of the snapshot that hangs in the operating system.
+"""
+
+
+async def save_state(loop: Loop, stored: SnapshotMark) -> None:
+    """Replace the log of a stopped loop by a snapshot, unless the `stored` one is still current.
+
+    If that fails, the next start is the same as after a crash, so the error is only logged.
+    """
+    recorder, statistics = loop.recorder, loop.core.statistics()
+    if recorder is None or not recorder.is_recording or loop.failure or statistics.stalled:
+        return
+    if loop.core.is_outvoted:
+        return  # a wrong state must not replace the log
+    index = loop.applier.index
+    if not (loop.applier.is_settled and statistics.snapshot_index <= index <= statistics.durable):
+        return  # the stop has interrupted a command, or the installation of the leader's snapshot
+    if loop.led_term and (index >= statistics.commit or _answers_alone(statistics)):
+        recorder.write(led_term=loop.led_term)
+    if index == stored.index:
+        return
+    try:
+        await _replace_log(loop, loop.core.mark_at(index), await _snapshot(loop))
+    except Exception as error:  # noqa: BLE001 - the machine may raise anything
+        log_event(
+            WARNING,
+            "state_not_saved",
+            "%(server)s could not save its state while it stopped: %(error)s. Nothing is lost, "
+            "because its next start applies the log again. But you cannot edit what the commands "
+            "do until the state has been saved. Remove the cause, and stop the server again",
+            server=loop.id,
+            error=f"{error!r:.400}",
+        )
+
+
+def _answers_alone(statistics: Statistics) -> bool:
+    """Return whether this server is the only voter, or all other members are outvoted."""
+    members = statistics.members
+    answering = set(members.everyone).difference(statistics.outvoted)
+    return members.voters == (statistics.id,) or answering == {statistics.id}
+
+
+async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:
+    # In a tie no snapshot is sent, so a server that is behind needs our log to catch up.
+    base = loop.core.snapshot_mark if loop.core.statistics().difference else mark
+    with trio.move_on_after(SAVE_SECONDS_MAX):
+        await loop.storage.save_snapshot(mark, data)
+        (await loop.storage.open_snapshot(mark)).close()  # read it back before it replaces the log
+        await loop.storage.trim(Trim(mark, base.index + 1, base.term))
+        return
+    raise TimeoutError(f"the disk has not finished within {SAVE_SECONDS_MAX:g} s")
+
+
+async def _snapshot(loop: Loop) -> SnapshotData:
+    machine = loop.host.machine
+    if loop.host.thread is None and machine.is_large():  # the application's tasks go on meanwhile
+        return await trio.to_thread.run_sync(machine.snapshot)
+    return await loop.host.call(machine.snapshot)

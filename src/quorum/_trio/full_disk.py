@@ -1,0 +1,125 @@
+"""The steps of a server when its log has filled the disk. It never stops for that.
+
+1. It takes a snapshot in the space of the storage's reserve, and deletes its log. Writes wait.
+2. If that makes no room, the waiting write gets that space. The server then refuses commands
+   and goes on serving reads, until a snapshot succeeds.
+3. A write that still does not fit waits, so that the disk counts as stalled until there is room.
+
+A floor of free space could not replace the reserve, because other programs would not respect it.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from logging import ERROR, WARNING
+from pathlib import Path
+
+import trio
+
+from quorum._config import Config
+from quorum._core.events import RoomChanged
+from quorum._core.raft import Raft
+from quorum._log import log_event
+from quorum._trio.applier import Applier
+from quorum._trio.inbox import Inbox
+from quorum._trio.snapshot_taker import SnapshotTaker
+from quorum.errors import DiskFull, ProposalError, SnapshotFailed
+from quorum.storage import COMPACTIONS_MAX
+
+POLL_SECONDS = 1.0
+"""A server without room looks this often whether there is some."""
+
+FREED_BYTES_MIN = 1 << 20
+"""When so much space has become free, the next snapshot is tried at once."""
+
+RETRY_SECONDS = 60.0
+"""Otherwise it is tried after so long, because the free space does not show a raised quota."""
+
+
+class FullDisk:
+    """Makes room for the writes of one server, or refuses commands until there is some."""
+
+    def __init__(
+        self,
+        core: Raft,
+        applier: Applier,
+        snapshots: SnapshotTaker,
+        inbox: Inbox,
+        config: Config,
+        *,
+        refuses: bool,
+    ) -> None:
+        """`refuses` is false for a machine on disk: it knows best which commands need room."""
+        self._core, self._applier, self._snapshots, self._inbox = core, applier, snapshots, inbox
+        self._config, self._refuses = config, refuses
+        self._ran_out = trio.Event()
+
+    async def make_room(self, full: DiskFull, failures: int) -> None:
+        """Return when a write is worth another attempt. It has failed so many times."""
+        if failures <= COMPACTIONS_MAX:
+            await self._compact_log()
+        elif failures == COMPACTIONS_MAX + 1:
+            text = "%(server)s cannot make room: %(error)s"
+            log_event(ERROR, "no_room", text, server=self._core.statistics().id, error=str(full))
+            if self._refuses:
+                self._inbox.put(RoomChanged(is_full=True))
+                self._ran_out.set()
+        else:
+            await trio.sleep(POLL_SECONDS)
+
+    async def _compact_log(self) -> None:
+        """Take a snapshot that replaces the whole log.
+
+        Only whole segments can be deleted, so this first waits until the last entries are applied.
+        """
+        core, config = self._core, self._config
+        log_event(
+            WARNING,
+            "disk_full",
+            "the disk of %(server)s is full, so it takes a snapshot and deletes its log. To avoid "
+            "this pause, free some space, or lower snapshot_bytes and tail_entries",
+            server=core.statistics().id,
+        )
+        with trio.move_on_after(config.election_timeout):
+            while core.statistics().commit < core.statistics().durable:  # noqa: ASYNC110 - no event
+                await trio.sleep(config.heartbeat)
+        await self._applier.wait(min(core.statistics().commit, core.statistics().durable))
+        if self._applier.index and await self._try_snapshot():
+            await trio.sleep(config.heartbeat)  # the core orders the trim in the loop's next turn
+
+    async def run(self, folder: Path | None, hand_over: Callable[[], Awaitable[None]]) -> None:
+        """End each refusal once a snapshot fits. `folder` is on the disk, if that is a real one."""
+        while True:
+            await self._ran_out.wait()
+            with trio.move_on_after(RETRY_SECONDS):
+                await self._wait_for_space(folder, hand_over)
+            if await self._try_snapshot():
+                self._ran_out = trio.Event()
+                self._inbox.put(RoomChanged(is_full=False))
+
+    async def _wait_for_space(
+        self, folder: Path | None, hand_over: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Return when space has become free. Meanwhile try once to let another server lead."""
+        least, has_tried = await _free_bytes(folder), False
+        while (free := await _free_bytes(folder)) < least + FREED_BYTES_MIN:
+            least = min(least, free)
+            if self._core.statistics().match and not has_tried:
+                has_tried = True
+                with suppress(ProposalError):
+                    await hand_over()
+            await trio.sleep(POLL_SECONDS)
+
+    async def _try_snapshot(self) -> bool:
+        with suppress(SnapshotFailed):
+            await self._snapshots.request().wait()
+            return True
+        return False
+
+
+async def _free_bytes(folder: Path | None) -> int:
+    if folder is None:
+        return 0
+    return (await trio.to_thread.run_sync(shutil.disk_usage, folder, abandon_on_cancel=True)).free

@@ -1,0 +1,265 @@
+"""Decides where a state machine runs, and where it keeps its state.
+
+An ordinary machine runs in the event loop, and its snapshots are in the storage. A machine that
+sets `in_thread` has a thread of its own, which runs all calls to it in order.
+
+A machine that is `OnDisk` has a thread too, and keeps its state in a folder of the data directory.
+In place of a snapshot the storage gets a *checkpoint*: a few bytes which say that the machine's own
+files durably contain the state up to this entry. Two rules make each crash safe:
+
+1. The machine is synced before a checkpoint is saved, so the log has all entries that it may lose.
+2. The machine gets entries and snapshots only when they are durable in the storage, so it is never
+   ahead of the log.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from threading import Thread
+from typing import BinaryIO, Final, TypeVar
+
+import trio
+from attrs import evolve
+
+from quorum._config import Config
+from quorum._core.events import Recovered
+from quorum._core.log import Log
+from quorum._core.messages import Index, SnapshotMark
+from quorum._machine.sessions import Sessions
+from quorum._machine.state_machine import OnDisk, StateMachine
+from quorum._trio.observer import OBSERVER
+from quorum.errors import (
+    ConfigError,
+    DiskFull,
+    MachineFailed,
+    QuorumError,
+    SnapshotFailed,
+    StorageError,
+    how_to_rejoin,
+)
+from quorum.storage import Storage, StoredSnapshot
+from quorum.storage._disk import RealDisk
+from quorum.storage._worker_thread import WorkerThread
+from quorumkit._system import open_file
+
+T = TypeVar("T")
+
+CHECKPOINT: Final = b"quorum.checkpoint/1\n"
+"""The data of the snapshot that stands for the state of a machine on disk."""
+
+ON_DISK_SNAPSHOT_BYTES: Final = 16 << 20
+"""The default of `Config.snapshot_bytes` for a machine on disk, whose checkpoints are cheap."""
+
+SHORT_SECONDS: Final = 0.005
+"""How long the event loop blocks for a call in the machine's thread, before it awaits the call.
+
+Blocking saves a wake-up of the loop, and the thread need not compete for the GIL.
+"""
+
+CLOSE_SECONDS_MAX: Final = 10.0
+"""Seconds that a stopping server waits for its machine's thread."""
+
+READERS_MAX: Final = 8
+"""Reads that may be queued in the machine's thread, ahead of a command. Other reads wait."""
+
+_REPAIR: Final = how_to_rejoin("its data directory")
+
+
+class MachineHost:
+    """Makes the calls to one state machine."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        if isinstance(machine, Sessions) and isinstance(machine.machine, OnDisk):
+            raise ConfigError(
+                "`Sessions` are kept in memory, so a restart would lose those of a machine on "
+                "disk: store request IDs in the machine"
+            )
+        self.machine = machine
+        self.index: Index = 0
+        """The last entry that a machine on disk has applied.
+
+        Only the machine's thread sets this.
+        """
+        self.directory: Path | None = None
+        """The folder of a machine on disk; None if its snapshots are in the storage."""
+        self.observer = OBSERVER.get()
+        is_threaded = machine.in_thread and self.observer is None
+        self.thread = WorkerThread("state machine") if is_threaded else None
+        self._on_disk = machine if isinstance(machine, OnDisk) else None
+        self._readers = trio.CapacityLimiter(READERS_MAX)
+        self._exports = count()
+
+    # Start and stop.
+
+    async def open(self, storage: Storage) -> None:
+        """Open a machine on disk. Load the storage first, because that locks the data directory."""
+        if self._on_disk is None:
+            return
+        self.directory = storage.state_directory
+        if self.directory is not None:
+            self.thread = self.thread or WorkerThread("state machine")
+        try:
+            await self.call(self._open)
+        except QuorumError:
+            raise
+        except Exception as error:
+            raise MachineFailed(
+                f"the state machine raised {error!r:.300} while opening {self.directory}. {_REPAIR}"
+            ) from error
+
+    def _open(self) -> None:
+        assert self._on_disk is not None
+        if self.directory is not None:
+            RealDisk().make_directory(self.directory)
+            for path in self.directory.glob("export-*"):
+                path.unlink()
+        self.index = self._on_disk.open(self.directory)
+
+    def adapt(self, config: Config) -> Config:
+        """Return the settings, with a shorter log if the machine is on disk."""
+        if self.directory is None or config.snapshot_bytes != Config().snapshot_bytes:
+            return config
+        return evolve(config, snapshot_bytes=ON_DISK_SNAPSHOT_BYTES)
+
+    def mark_in(self, found: Recovered) -> SnapshotMark | None:
+        """Return the mark of the last entry that a machine on disk has applied.
+
+        Return None if the machine is in memory, is empty, or is older than the storage's snapshot.
+        """
+        if self.directory is None:
+            return None
+        if self.index > found.entries.last:
+            raise StorageError(
+                f"the state in {self.directory} has entry {self.index}, but the log ends at "
+                f"{found.entries.last}, so they do not belong together. {_REPAIR}"
+            )
+        if self.index < max(1, found.mark.index):
+            return None
+        return Log(found.mark, found.entries, found.base_term).mark_at(self.index)
+
+    async def close(self) -> None:
+        """Wait for the call under way, and close a machine on disk."""
+        if self.thread is None:
+            return self._close()
+        closing = self.thread.start(self._close)
+        self.thread.close()
+        with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True):
+            await closing.result()
+        return None
+
+    def _close(self) -> None:
+        if self._on_disk is not None:
+            self._on_disk.close()
+
+    # Calls.
+
+    async def call(self, function: Callable[[], T], *, is_awaited: bool = True) -> T:
+        """Call a function where the machine runs, after all calls that were made before.
+
+        With `is_awaited`, the event loop blocks for up to `SHORT_SECONDS` to get the result sooner.
+        Pass False if no caller waits for it, so that a follower's replies are not delayed.
+        """
+        if self.thread is None:
+            return function()
+        job = self.thread.start(function)
+        if is_awaited and job.ends_within(SHORT_SECONDS):
+            return job.result_now()
+        return await job.result()
+
+    async def look(self, function: Callable[[], T]) -> T:
+        """Call a function that only reads a machine that has a thread."""
+        assert self.thread is not None
+        async with self._readers:  # so that commands wait for a bounded number of reads
+            return await self.thread.start(function).result()
+
+    # Machines on disk.
+
+    def sync(self, index: Index) -> None:
+        """Make a machine on disk durable as of this entry. Call this where the machine runs."""
+        if self._on_disk is None or self.directory is None:
+            return
+        try:
+            self._on_disk.sync(index)
+        except DiskFull:
+            raise
+        except Exception as error:
+            raise MachineFailed(
+                f"the state machine raised {error!r:.300} while syncing {self.directory}. The "
+                "server stops, and the log has all that it acknowledged: free some space or repair "
+                "the disk, then restart"
+            ) from error
+        self.index = index
+
+    async def check_restorable(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:
+        """Raise `StorageError` if a snapshot that is to be restored is only a checkpoint."""
+        if snapshot.size == len(CHECKPOINT) and await snapshot.read(0, snapshot.size) == CHECKPOINT:
+            raise StorageError(
+                f"the log begins after entry {mark.index}, but the state machine's own files have "
+                f"only entry {self.index}: they were lost or replaced, and this server stops. "
+                f"{_REPAIR}"
+            )
+
+    async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
+        """Freeze a view of a machine on disk; return its index, and a function that opens it."""
+        machine, directory = self._on_disk, self.directory
+        assert machine is not None
+        assert directory is not None
+
+        def begin() -> tuple[Index, BinaryIO | Callable[[Path], None]]:
+            return self.index, machine.export()
+
+        async def open_export() -> StoredSnapshot:
+            with _exporting(directory):
+                if not callable(export):
+                    return _Exported(export)
+                path = directory / f"export-{next(self._exports)}"
+                return _Exported(await trio.to_thread.run_sync(_copy, export, path))
+
+        with _exporting(directory):
+            index, export = await self.call(begin)
+        return index, open_export
+
+
+@contextmanager
+def _exporting(directory: Path) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        raise SnapshotFailed(
+            f"no snapshot could be made in {directory}: {error!r:.300}. This server goes on; a "
+            f"machine that copies its state for that needs as much free space"
+        ) from error
+
+
+def _copy(write: Callable[[Path], None], path: Path) -> BinaryIO:
+    """Return a copy that is open but deleted, so closing it frees its space."""
+    try:
+        write(path)
+        return os.fdopen(open_file(path, os.O_RDONLY), "rb")
+    finally:
+        with suppress(FileNotFoundError):
+            path.unlink()
+
+
+class _Exported:
+    """A `StoredSnapshot` that a machine on disk has opened. It has one reader at a time."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file, self.size = file, file.seek(0, os.SEEK_END)
+
+    async def read(self, offset: int, size: int) -> bytes:
+        try:
+            return await trio.to_thread.run_sync(self._read, offset, size)
+        except Exception as error:
+            raise StorageError(f"a snapshot cannot be read: {error}") from error
+
+    def _read(self, offset: int, size: int) -> bytes:
+        self._file.seek(offset)
+        return self._file.read(size)
+
+    def close(self) -> None:
+        Thread(target=self._file.close, daemon=True).start()  # freeing gigabytes takes a while

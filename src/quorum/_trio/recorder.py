@@ -1,0 +1,206 @@
+"""Records what a server has applied, so that `replay_check` can verify the replay after a crash.
+
+The record is written before any caller gets a result. It has a checksum of the results, but that
+alone proves little, because many commands return None. So the record also has a digest of the
+state. While the state is small and writes are few, that digest is taken before each answer.
+Otherwise the record gets the digests that the `DigestTaker` takes about a second after a write.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from logging import WARNING
+from typing import Final
+
+import trio
+
+from quorum._core.messages import Digest, Entries, Index, Kind, ServerId, SnapshotMark, Term
+from quorum._core.state import Difference
+from quorum._log import log_event
+from quorum._machine.command_code import CommandCode
+from quorum._trio.digest_taker import DigestTaker
+from quorum.storage import Storage
+from quorum.storage._applied_record import AppliedRecord, pack_progress, pack_record, unpack_record
+
+BUDGET_BYTES_MAX: Final = 1 << 20
+BUDGET_BYTES_PER_MILLISECOND: Final = 256
+"""A token bucket limits the digests that are taken before answers: its size, and its refill rate.
+
+Each digest takes as many tokens as it hashes bytes. The rate amounts to about 2 % of a processor.
+It counts cluster time instead of real time, which keeps simulations deterministic.
+"""
+
+DIGEST_COST_BYTES: Final = 4096
+"""The cost of each digest in addition to its bytes."""
+
+SYNC_SECONDS: Final = 0.5
+"""The least time between two syncs of the record."""
+
+EXAMINED_ENTRIES_MAX: Final = 16
+"""If more entries arrive between two syncs, the record is synced without looking at them."""
+
+CHANGES_STATE: Final = frozenset({Kind.COMMAND, Kind.VERSION})
+"""The kinds of entries that run the application's code."""
+
+
+async def load_record(storage: Storage, server_id: ServerId) -> AppliedRecord | None:
+    """Return the record from before the restart; None if it is missing or of another server ID."""
+    record = unpack_record(await storage.load_applied())
+    return record if record is not None and record.server_id == server_id else None
+
+
+class Recorder:
+    """Keeps the `AppliedRecord` of one server up to date."""
+
+    def __init__(
+        self,
+        code: CommandCode,
+        storage: Storage,
+        digests: DigestTaker,
+        server_id: ServerId,
+        last_agreed: Callable[[], Index],
+    ) -> None:
+        self.code = code
+        self.has_own_code = bool(code.identity)
+        """False if all commands are those of the library, which the application cannot edit."""
+        self.difference: Difference | None = None
+        """The finding, while this server is outvoted or tied."""
+        self.is_recording = False
+        """False until the replay is verified. Until then the old record must not be overwritten."""
+        self._digests, self._server_id = digests, server_id
+        self._last_agreed = last_agreed
+        self._storage = storage
+        self._snapshots: deque[Digest] = deque(maxlen=2)
+        """The checksums of results at the two newest snapshots. A replay begins at one of them."""
+        self._state: Digest | None = None
+        """The newest digest of the state."""
+        self._changed = 0
+        """The last entry that may have changed the state."""
+        self._term: Term = 0
+        self._budget, self._refilled = BUDGET_BYTES_MAX, 0
+        self._last_call = 0
+        """The last entry that may have run the application's code."""
+        self._examined = 0
+        self._has_warned = False
+
+    @property
+    def needs_digest(self) -> bool:
+        """True if the state has changed since its last digest."""
+        return self.has_own_code and self._changed > (self._state.index if self._state else 0)
+
+    def restored(self, mark: SnapshotMark) -> None:
+        """Note that a snapshot has replaced the state."""
+        self._snapshots.clear()
+        self._snapshots.append(self._digests.position())
+        self._state, self._changed, self._term = None, 0, mark.term
+
+    async def begin(self, led_term: Term = 0) -> None:
+        """Replace the old record, and start recording. Call this once the state is trusted."""
+        self.is_recording = True
+        if not self._snapshots:
+            self._snapshots.append(Digest(0, b""))
+        if self.needs_digest:
+            self._take_digest()
+        await self.save(led_term)
+
+    async def save(self, led_term: Term = 0) -> None:
+        """Write the whole record durably."""
+        if not self.is_recording:
+            return
+        code, progress = self.code, self._progress(led_term)
+        record = pack_record(
+            progress,
+            self._server_id,
+            code.identity,
+            self.difference,
+            has_triggers=code.has_triggers,
+        )
+        try:
+            await self._storage.save_applied(record)
+        except OSError as error:
+            self._warn(error)
+        self.write(led_term=led_term)  # entries may have been applied meanwhile
+
+    def applied(self, entries: Entries) -> None:
+        """Record a run of entries. Call this before their callers get the results."""
+        self._term = entries.terms[-1]
+        if not CHANGES_STATE.isdisjoint(entries.kinds):
+            self._changed = entries.last
+            self._examined += len(entries)
+            is_busy = self._examined > EXAMINED_ENTRIES_MAX
+            if self.has_own_code and (is_busy or any(map(self.code.runs_in, entries))):
+                self._last_call = entries.last
+        if not self.is_recording:
+            return
+        if self.needs_digest:
+            elapsed, self._refilled = entries.stamps[-1] - self._refilled, entries.stamps[-1]
+            refill = max(0, elapsed) * BUDGET_BYTES_PER_MILLISECOND
+            self._budget = min(self._budget + refill, BUDGET_BYTES_MAX)
+            if self._budget > 0:
+                self._take_digest()
+        self.write()
+
+    async def keep_synced(self) -> None:
+        """Sync the digests that follow the application's calls, so that they survive a power cut.
+
+        The renewals of a lock cause no sync, because a replay needs no proof for them.
+        """
+        synced = 0
+        while self.has_own_code:
+            await trio.sleep(SYNC_SECONDS)
+            self._examined = 0
+            if self._state is not None and synced < min(self._last_call, self._state.index):
+                synced = self._state.index
+                try:
+                    await self._storage.sync_applied()
+                except OSError as error:
+                    self._warn(error)
+
+    def digested(self, digest: Digest) -> None:
+        """Record a digest that the `DigestTaker` has taken."""
+        is_newest = self._state is None or digest.index > self._state.index
+        if is_newest and digest.start == self._digests.position().start:
+            self._state = digest
+            self.write()
+
+    def snapshot_begun(self) -> None:
+        """Note that a snapshot of all applied entries is being taken."""
+        self._snapshots.append(self._digests.position())
+        self.write()
+
+    def write(self, *, led_term: Term = 0) -> None:
+        """Overwrite the progress in the record; see `AppliedRecord` for the arguments."""
+        if self.is_recording:
+            try:
+                self._storage.note_applied(self._progress(led_term))
+            except OSError as error:
+                self._warn(error)
+
+    def _progress(self, led_term: Term) -> bytes:
+        states = () if self._state is None else (self._state,)
+        digests = (*self._snapshots, *states, self._digests.position())
+        is_outvoted, agreed = (
+            bool(self.difference and self.difference.outvoted),
+            self._last_agreed(),
+        )
+        return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted, agreed=agreed)
+
+    def _take_digest(self) -> None:
+        """Take a digest now if that is quick. Otherwise overdraw the budget, to stop trying."""
+        if (taken := self._digests.take_if_quick()) is None:
+            self._budget -= 2 * BUDGET_BYTES_MAX
+        else:
+            self._state, size = taken
+            self._budget -= DIGEST_COST_BYTES + size
+
+    def _warn(self, error: OSError) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log_event(
+                WARNING,
+                "applied_not_recorded",
+                "the record of the applied entries could not be written: %(error)s. The server "
+                "goes on, but after a crash it can check less of its replay",
+                error=str(error),
+            )

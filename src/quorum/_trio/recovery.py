@@ -1,0 +1,123 @@
+"""Turns the data of one server into a new cluster, in two steps (see `extensions.lineage`).
+
+1. `quorum recover` or `quorum backup` appends a configuration with the new cluster ID to the log.
+2. At its next start the server applies the whole log, tells the state machine, and replaces the log
+   by a snapshot at the new cluster's first index. The tools cannot do that without the state
+   machine. Nothing is served meanwhile, and after a crash this step begins again.
+"""
+
+from __future__ import annotations
+
+from contextvars import Context
+from logging import WARNING
+from time import time_ns
+
+from attrs import evolve
+
+from quorum._config import Config
+from quorum._core.effects import Persist
+from quorum._core.events import Recovered
+from quorum._core.extensions.lineage import FIRST_INDEX_MAX, first_index_of, recovered_id
+from quorum._core.log import Log
+from quorum._core.messages import Entries, Index, Kind, Members, NodeId, SnapshotMark
+from quorum._log import log_event
+from quorum._machine.state_machine import SnapshotData
+from quorum._trio.applier import Applier
+from quorum._trio.counters import Counters
+from quorum._trio.futures import PendingTasks
+from quorum._trio.inbox import Inbox
+from quorum._trio.machine_host import CHECKPOINT, MachineHost
+from quorum._trio.offloader import Offloader
+from quorum._trio.snapshot_taker import SnapshotTaker
+from quorum.errors import ConfigError, MachineFailed, StorageError
+from quorum.storage import Storage
+
+TERM_LEAP = 1 << 20
+"""Added to the survivor's term, so that the new terms lie above those of the lost servers."""
+
+
+def begin_recovery(
+    found: Recovered, node: NodeId | None, members: Members, first_index: Index | None
+) -> Persist:
+    """Return the write that makes `members` a new cluster with the data of the server `node`.
+
+    Raise `ConfigError` if that server is no voter, or if `first_index` is not beyond its log.
+    """
+    if not members.voters or (node is not None and node not in members.voters):
+        raise ConfigError(
+            f"the data belongs to {node!r}, which the new voters leave out: it is the only server "
+            f"that has the data"
+        )
+    log = Log(found.mark, found.entries, found.base_term)
+    old_id = log.members.cluster_id
+    index = time_ns() // 1000 if first_index is None else first_index
+    used = max(log.last_index + 1, first_index_of(old_id))
+    if not used < index <= FIRST_INDEX_MAX:
+        raise ConfigError(
+            f"the new log cannot begin at index {index}, which must be above {used} and below "
+            f"2**60: correct this machine's clock, or give the first index"
+        )
+    addresses = dict(log.members.addresses) | dict(members.addresses)
+    new = evolve(
+        members,
+        addresses=[pair for pair in addresses.items() if pair[0] in members.everyone],
+        cluster_id=recovered_id(old_id, index),
+        server_ids=(),
+    )
+    term, kinds = found.term + TERM_LEAP, bytes([Kind.MEMBERS])
+    entry = Entries(log.last_index + 1, (term,), (log.last_stamp,), kinds, (new.to_bytes(),))
+    return Persist(0, term, None, entry)
+
+
+async def finish_recovery(
+    id: NodeId, host: MachineHost, storage: Storage, found: Recovered
+) -> Recovered:
+    """Complete a recovery if one was begun, and return the state with which the server starts."""
+    mark = _first_mark(found)
+    if mark is None:
+        return found
+    is_told = host.index == mark.index  # a machine on disk got this far before a crash
+    if not is_told:
+        inbox = Inbox()
+        taker = SnapshotTaker(host, storage, Offloader(fork=False), inbox, Counters())
+        await Applier(host, storage, PendingTasks(Config()), inbox, taker).replay(found)
+
+    def tell() -> SnapshotData:
+        if not is_told:
+            # In an empty context, like commands.
+            Context().run(host.machine.after_recovery, mark.index, mark.stamp)
+        host.sync(mark.index)
+        return host.machine.snapshot() if host.directory is None else CHECKPOINT
+
+    try:
+        await storage.save_snapshot(mark, await host.call(tell))
+    except StorageError:
+        raise
+    except Exception as error:
+        raise MachineFailed(
+            f"the state machine raised {error!r:.400} while the recovery was completed; the data "
+            f"is unchanged: correct the machine, then restart"
+        ) from error
+    (await storage.open_snapshot(mark)).close()  # it is read back before it replaces the log
+    await storage.persist([Persist(0, found.term, found.vote, reset=mark)])
+    log_event(
+        WARNING,
+        "recovered",
+        "%(server)s begins the recovered cluster with ID %(cluster_id)s at index %(index)d",
+        server=id,
+        cluster_id=mark.members.cluster_id,
+        index=mark.index,
+    )
+    return evolve(found, mark=mark, entries=Entries(mark.index + 1), base_term=mark.term)
+
+
+def _first_mark(found: Recovered) -> SnapshotMark | None:
+    """Return the mark of the new cluster's first snapshot; None if no recovery is under way."""
+    entries = found.entries
+    if entries.kinds[-1:] != bytes([Kind.MEMBERS]):
+        return None
+    index = first_index_of(Members.from_bytes(entries.payloads[-1]).cluster_id)
+    if index <= entries.last:
+        return None
+    last = Log(found.mark, entries, found.base_term).mark_at(entries.last)
+    return evolve(last, index=index, members_index=index)

@@ -1,0 +1,176 @@
+"""Brings a restarted server back to the state that it had, and checks that it is the same state.
+
+The state is a snapshot plus the commands after it. After a crash those commands run again. If their
+code was edited meanwhile, they may now have another effect than the one that their callers were
+told of. So the server compares its replay with the `AppliedRecord` before it does anything else. It
+does not trust the replay if
+
+1. the state differs from the recorded digest,
+2. the commands after that digest give other results,
+3. the code was edited, and the log calls it after that digest. This includes those that this
+   server has never applied, because another server may have acknowledged them. Or
+4. the log has a call that this release lacks, as after a rollback.
+
+An outvoted server needs no check, because it answers nothing before a comparison.
+
+Any other one takes the state from the leader (`quorum._core.extensions.repair`), and cannot lead
+until then. A majority has each acknowledged command in its log. So if all servers were killed and
+edited together, either one whose replay is right becomes the leader, or there is no leader. In
+that case they stop, and leave their files as they are, until the old code runs or an operator
+accepts the replay (`quorum.storage._acceptance`).
+"""
+
+from __future__ import annotations
+
+from logging import WARNING
+from typing import Final
+
+import trio
+from attrs import evolve
+
+from quorum._core.events import Recovered
+from quorum._core.messages import Digest, Index, Term
+from quorum._log import log_event
+from quorum._machine.command_code import CommandCode, UnreadableCall
+from quorum._trio.loop import Loop
+from quorum.errors import MachineFailed
+from quorum.storage._acceptance import directory_of, load_accepted
+from quorum.storage._applied_record import AppliedRecord
+
+PATIENCE_TIMEOUTS: Final = 20
+"""Election timeouts without a leader after which a server that needs the state stops."""
+
+
+def without_tail(found: Recovered, record: AppliedRecord | None) -> Recovered:
+    """Drop the entries that the snapshot covers, so that no other server gets and applies them.
+
+    An earlier release may have applied these entries, and the present code could give another
+    result. A follower that needs them gets the snapshot instead, except in a tie.
+    """
+    if record and record.difference and not record.difference.outvoted:
+        return found
+    entries = found.entries.slice(found.mark.index + 1, found.entries.last + 1)
+    return evolve(found, entries=entries, base_term=found.mark.term)
+
+
+def applied_index_of(record: AppliedRecord | None, found: Recovered) -> Index:
+    """Return the last entry that the server is known to have applied, and so to be committed."""
+    if record is not None:
+        index = record.digests[-1].index
+        if index > found.mark.index and _term_at(found, index) == record.term:
+            return index
+    return found.mark.index
+
+
+async def replay(loop: Loop, found: Recovered, record: AppliedRecord | None) -> None:
+    """Replay the log. If the result cannot be trusted, ask for the leader's state.
+
+    Raises:
+        MachineFailed: it cannot be trusted, and the cluster has no other server.
+
+    """
+    await loop.applier.restore(found.mark)
+    try:
+        await _replay_if_trusted(loop, found, record)
+    except UnreadableCall as error:
+        loop.on_unreadable_call(error)
+
+
+async def _replay_if_trusted(loop: Loop, found: Recovered, record: AppliedRecord | None) -> None:
+    assert loop.recorder is not None
+    problem = "" if record is None else await _replay_and_compare(loop, found, record)
+    if problem and record != await load_accepted(loop.storage):
+        loop.take_leaders_state(problem, _refusal(loop, problem))
+        return
+    if problem:
+        text = "%(server)s starts because an operator has accepted its replay, although %(problem)s"
+        log_event(WARNING, "replay_accepted", text, server=loop.id, problem=problem)
+    await _replay_through(loop, found, applied_index_of(record, found))
+    await loop.recorder.begin(record.led_term if record else 0)
+
+
+async def stop_without_leader(loop: Loop) -> None:
+    """Raise `MachineFailed` if the server ever needs a state, and no leader is there to send it."""
+    patience = PATIENCE_TIMEOUTS * loop.config.election_timeout
+    while True:
+        await loop.state_discarded.wait()
+        loop.state_discarded, heard = trio.Event(), trio.current_time()
+        while not loop.applier.has_state:
+            if loop.announced.leader is not None:
+                heard = trio.current_time()
+            elif trio.current_time() - heard > patience and loop.core.statistics().needs_state:
+                assert loop.failure_without_state is not None
+                raise loop.failure_without_state
+            await trio.sleep(loop.config.heartbeat)
+
+
+async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecord) -> str:
+    assert loop.digests is not None
+    assert loop.recorder is not None
+    if loop.core.is_outvoted:
+        return ""
+    start, applied = found.mark.index, applied_index_of(record, found)
+    proven, gaps = start, set[int]()
+    for recorded in record.digests:
+        if not start <= recorded.index <= applied:
+            continue
+        await _replay_through(loop, found, recorded.index)
+        if recorded.index > start and (state := await _comparable_state(loop, recorded)):
+            if state != recorded.state:
+                return _differs(proven, recorded.index, "another state")
+            proven, gaps = recorded.index, set()
+        # The recorded sum of results and ours may have begun at different snapshots. So they need
+        # not be equal, but their difference must be the same at each digest.
+        gaps.add((recorded.results - loop.digests.position().results) % 2**64)
+    if len(gaps) > 1:
+        return _differs(proven, applied, "other results")
+    code = loop.recorder.code
+    if record.code != code.identity and _has_unproven_commands(code, found, record, proven):
+        return (
+            f"the code was edited or has no file, and nothing shows that the commands "
+            f"after entry {proven} still have the effect that their callers were told of"
+        )
+    return ""
+
+
+async def _replay_through(loop: Loop, found: Recovered, index: Index) -> None:
+    await loop.applier.replay_run(found.entries.slice(loop.applier.index + 1, index + 1))
+
+
+async def _comparable_state(loop: Loop, recorded: Digest) -> bytes:
+    """Return the digest of the present state; empty if it cannot be compared with this one."""
+    assert loop.digests is not None
+    if not recorded.state or recorded.format != loop.digests.encoding():
+        return b""
+    return await loop.digests.state_now()
+
+
+def _has_unproven_commands(
+    code: CommandCode, found: Recovered, record: AppliedRecord, proven: Index
+) -> bool:
+    applied = applied_index_of(record, found)
+    if record.has_triggers:  # the edit may have removed them
+        code = evolve(code, has_triggers=True)
+    return any(
+        (entry.index <= applied or entry.term != record.led_term) and code.runs_in(entry)
+        for entry in found.entries.slice(proven + 1, found.entries.last + 1)
+    )
+
+
+def _term_at(found: Recovered, index: Index) -> Term | None:
+    entries = found.entries
+    return entries.terms[index - entries.first] if entries.first <= index <= entries.last else None
+
+
+def _differs(after: Index, last: Index, what: str) -> str:
+    return f"the commands in entries {after + 1} to {last} now give {what} than the first time"
+
+
+def _refusal(loop: Loop, problem: str) -> MachineFailed:
+    return MachineFailed(
+        f"{loop.id} cannot restore its state from its log: {problem}. No other server has sent the "
+        f"state, so it stops with its data intact. The old code must run once: start it, stop it "
+        f"cleanly, and then start the new code. Or accept what this code makes of the log, with "
+        f"`quorum accept {directory_of(loop.storage) or 'DIRECTORY'}`. If the code is the same, a "
+        f'command is not deterministic: see "The old code must run once" in the runbook'
+    )

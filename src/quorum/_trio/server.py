@@ -1,0 +1,761 @@
+"""The application's interface to a Raft server.
+
+async with open_server("n1", machine, storage=storage, links=links) as server:
+    await server.propose(b"...")
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
+from logging import WARNING
+from math import inf
+from pathlib import Path
+from random import Random
+from typing import Any, TypeVar
+
+import attrs
+import trio
+
+from quorum import health
+from quorum._config import Config
+from quorum._core.effects import Announce, Refusal, Role
+from quorum._core.messages import (
+    NO_VERSION,
+    VERSION_MAX,
+    Index,
+    Members,
+    NodeId,
+    SnapshotMark,
+    Term,
+    check_name,
+)
+from quorum._core.raft import Raft, Statistics
+from quorum._log import log_event
+from quorum._machine.command_code import command_code_of
+from quorum._machine.state_machine import (
+    StateMachine,
+    check_usable,
+    check_version,
+    resume_version,
+    succeeded,
+)
+from quorum._trio.addresses import keep_address
+from quorum._trio.backup_file import write_backup
+from quorum._trio.clean_stop import save_state
+from quorum._trio.counters import CallMeter, Counters
+from quorum._trio.difference_keeper import keep_differences
+from quorum._trio.futures import Waiter
+from quorum._trio.loop import Loop
+from quorum._trio.machine_host import MachineHost
+from quorum._trio.recorder import load_record
+from quorum._trio.recovery import finish_recovery
+from quorum._trio.replay_check import applied_index_of, replay, stop_without_leader, without_tail
+from quorum._trio.upgrade import upgrade
+from quorum.errors import ChangeRefused, ConfigError, DiskStalled, Indeterminate, QuorumError
+from quorum.net._link import Link
+from quorum.net._tcp import TcpLinks
+from quorum.pending._futures import differs, stopped
+from quorum.storage import Storage, StoredSnapshot, check_complete
+from quorum.storage._disk import Disk
+from quorumkit._addresses import WILDCARDS, parse_address
+from quorumkit._certificates import CertificateExpiry
+from quorumkit._nursery import background_tasks
+from quorumkit._system import require_trio, switching_often_in_thread
+
+T = TypeVar("T")
+
+HAND_OVER_TIMEOUTS = 2
+"""Election timeouts for which a leader that is about to stop tries to find a successor."""
+
+OTHER_CHANGE_TIMEOUTS = 10
+"""Election timeouts for which adding, removing or replacing a member waits for other changes."""
+_OTHER_CHANGE = Refusal.CHANGE_PENDING.value, Refusal.CONFLICT.value
+
+NO_LEADER_SECONDS_MIN = 5.0
+"""Time without a leader after which the log has a warning; at least ten election timeouts."""
+
+
+class Server:
+    """A running server. Made by `open_server`; every method may be called from any task.
+
+    Every request ends with its result, or with one of the errors in `quorum.errors`. To limit the
+    time, use the `timeout` of `open_server`, or trio's cancel scopes. A request that is cancelled
+    leaves nothing behind, but may still take effect.
+    """
+
+    def __init__(self, loop: Loop) -> None:
+        self._loop = loop
+        self._pending = loop.pending
+        self._meters = {"do": CallMeter(), "read": CallMeter()}
+        self.amend_statistics: Callable[[Statistics], Statistics] | None = None
+        """Changes the result of `statistics`, and so readiness and metrics. It must not wait.
+
+        Set it if your program manages the members itself, and knows more about them than Raft.
+        """
+
+    # Requests.
+
+    async def propose(self, command: bytes) -> Any:
+        """Replicate a command, and return its result from the local state machine.
+
+        Raise `NotLeader`, `Overloaded`, `Superseded`, `Indeterminate`, `CommandFailed`,
+        `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
+        `Config.command_bytes_max`.
+        """
+        result = await self._pending.propose(command).wait()
+        self._withhold_if_outvoted()
+        return succeeded(result)
+
+    def submit(self, command: bytes) -> Waiter:
+        """Start a proposal and return its future, without waiting for the result."""
+        return self._pending.propose(command)
+
+    async def propose_many(self, commands: Sequence[bytes]) -> list[Any]:
+        """Replicate commands next to each other, in one round, and return all the results.
+
+        The leader accepts all of them or none. Unlike `propose` this leaves a `Failed`, or a
+        `WithoutResult`, in the list instead of raising it. If only some commands are known to be
+        applied, the text of `Indeterminate` gives their number. `Config.command_bytes_max` limits
+        their total size.
+        """
+        if not commands:
+            await trio.lowlevel.checkpoint()
+            return []
+        waiter = self._pending.propose_many(commands)
+        results: list[Any] = await waiter.wait()
+        self._withhold_if_outvoted()
+        return results
+
+    def _withhold_if_outvoted(self) -> None:
+        if self._loop.core.is_outvoted:
+            raise Indeterminate("the state of this server differs, so its result may be wrong")
+
+    async def read_barrier(self, *, lease: bool = False, max_age: float = 0.0) -> Index:
+        """Wait until the local state machine has applied everything committed before this call.
+
+        A read of the machine after that is linearizable. Any server can be asked. Nothing is
+        written, so a retry is safe after every error. With `lease` this server answers without
+        messages while its lease lasts, and otherwise asks for one (see `Config.read_lease`). With
+        `max_age` the state may be that old, in seconds: a barrier that another reader here passed
+        since then suffices.
+
+        Most lease reads return without suspending the caller, so they are not trio checkpoints.
+        """
+        if not max_age >= 0.0:
+            raise ValueError(f"max_age is {max_age} s, must not be negative")
+        if lease and (leased := self._loop.lease_reads.read()) is not None:
+            return leased
+        waiter = self._pending.read(lease=lease, max_age=max_age)
+        index: Index = await waiter.wait()
+        return index
+
+    def publish_lease(self, publish: Callable[[float], None]) -> None:
+        """Tell readers outside the event loop until when they need no `read_barrier(lease=True)`.
+
+        `publish` gets a time on trio's clock, or minus infinity, which replaces the one before. It
+        is called after each step of the core, before that step's messages are sent, and when the
+        server stops. It must not block. A reader checks the time first, and then reads the machine.
+        If the published time can outlive this process, clear it before the server starts again.
+        """
+        self._loop.lease_reads.publish = publish
+
+    async def look(self, function: Callable[[], T]) -> T:
+        """Call a function between two runs of commands, and return its result.
+
+        So the function sees a consistent state. If the machine is `in_thread`, the function runs
+        outside the event loop, and may be slow; otherwise it must not wait. After `read_barrier`
+        the read is linearizable.
+        """
+        if not self._loop.applier.has_state:
+            await self.wait_applied(1)
+        if self._loop.host.thread is None:
+            return function()
+        self._pending.raise_if_closed()
+        try:
+            return await self._loop.host.look(function)
+        except Exception:
+            # If a stop has interrupted the function, report the stop instead.
+            self._pending.raise_if_closed()
+            raise
+
+    async def change_members(self, members: Members, *, expected: Index | None = None) -> Index:
+        """Change the members of the cluster; return the index of the new configuration.
+
+        Any server can be asked; it forwards the request to the leader. `expected` is the index of
+        the configuration that the caller knows (`statistics().members_index`): if another one is
+        active, the change is refused.
+
+        This makes exactly the change that you ask for. A voter that does not run yet thus lowers
+        the fault tolerance until it has caught up; `add_member` and `replace_member` avoid that.
+
+        Raises:
+            ValueError: an address is invalid; nothing was changed.
+            ChangeRefused: another change is in progress, `expected` does not match, or so many of
+                the remaining voters are down that the cluster would stop.
+            Overloaded: a new leader still waits for an answer of one of these voters; retry.
+
+        """
+        for name, address in members.addresses:
+            try:
+                parse_address(address)
+            except ValueError as error:
+                raise ValueError(f"the address of {name}: {error}") from error
+        leaves = self.id not in members.everyone
+        waiter = self._pending.change(members, expected, leaves=leaves)
+        index: Index = await waiter.wait()
+        return index
+
+    async def add_member(self, name: NodeId, address: str | None = None) -> Index:
+        """Add a new server as a learner, and return the index of the change.
+
+        It becomes a voter by itself once it has caught up. Start it with an empty data directory.
+        `address` is where the others reach it (`host:port`). Raises `ValueError` if it is a member
+        already, or the address is a wildcard or another member's; and the errors of
+        `change_members`. Unlike that, it waits a while for another change that is in progress.
+        """
+        return await self._exchange_members(None, name, address)
+
+    async def remove_member(self, name: NodeId) -> Index:
+        """Remove a server from the cluster for good; its vote no longer counts when this returns.
+
+        Raises `ValueError` if it is not a member, or the only voter, and the errors of
+        `change_members`.
+        """
+        return await self._exchange_members(name, None, None)
+
+    async def replace_member(self, old: NodeId, new: NodeId, address: str | None = None) -> Index:
+        """Begin to replace a server by a new one, and return the index of the change.
+
+        The new server joins as a learner. The old one keeps its vote until the new one has caught
+        up and takes its place, so stop it only when the new one is ready. A learner is replaced at
+        once, by a learner. See `add_member` for the errors.
+
+        A server that restarts under its name rejoins without this call, also with an empty disk or
+        at another address. Only if it knows no member's address, pass its name as both `old` and
+        `new` to tell the cluster where it is.
+        """
+        return await self._exchange_members(old, new, address)
+
+    async def _exchange_members(
+        self, old: NodeId | None, new: NodeId | None, address: str | None
+    ) -> Index:
+        """Make the change, after any other one: servers join and store addresses at any time."""
+        config = self._loop.config
+        deadline = trio.current_time() + OTHER_CHANGE_TIMEOUTS * config.election_timeout
+        while True:
+            statistics = self.statistics()
+            wanted = _wanted_members(statistics.members, old, new, address)
+            try:
+                return await self.change_members(wanted, expected=statistics.members_index)
+            except ChangeRefused as error:
+                if error.reason not in _OTHER_CHANGE or trio.current_time() >= deadline:
+                    raise
+            await trio.sleep(config.heartbeat)
+
+    async def upgrade(self, version: int) -> None:
+        """Switch the cluster to this version of the state machine (`StateMachine.version`).
+
+        The leader of `open_replica` does this by itself, once all servers run the same release.
+
+        Raises `ChangeRefused` unless the machines of all members and learners understand the
+        version; its text names those that do not. The switch is complete when this returns, and
+        cannot be undone. Any server accepts the request, and repeating it is harmless.
+
+        A server that has just restarted needs a moment to find the leader and to report its new
+        version. So a refusal is raised only after four election timeouts.
+
+        Migrations are first rehearsed here, on the real state, while writes are paused. If one
+        fails, nothing changes, and this raises its error, which is also a `CommandFailed`.
+        """
+        if not 1 <= version <= VERSION_MAX:
+            raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
+        await self._upgrade(version, founding=False)
+
+    async def _upgrade(self, version: int, *, founding: bool) -> None:
+        await upgrade(self._loop, version, founding=founding)
+
+    async def transfer_leadership(self, to: NodeId | None = None) -> None:
+        """Transfer leadership to a voter, once it has the whole log (thesis 3.10).
+
+        Call this on the leader. Without a name it chooses the voter that has most of the log and
+        answered last. Call this before you stop a leader, so that the others need not wait for an
+        election. A sole voter remains the leader.
+
+        It returns when the target leads. Otherwise it raises `ChangeRefused` or `NotLeader`.
+        """
+        waiter = self._pending.transfer(to or self._best_successor())
+        await waiter.wait()
+
+    async def take_snapshot(self, *, keep_tail: bool = True) -> Index:
+        """Save the state now, as of the last entry applied here; return the index of that entry.
+
+        The log before that entry is deleted, so this server restarts quickly afterwards. The last
+        `Config.tail_entries` entries are kept for followers that lag, unless `keep_tail` is false.
+        Raise `SnapshotFailed` if the state cannot be saved, and `Stopped`.
+
+        A large state takes long to save, so the timeout of `open_server` does not apply. But this
+        raises `DiskStalled` if a write of the log stalls, or if the disk needs longer for the
+        snapshot than five times `Config.disk_grace` plus a second for each MiB. The snapshot may
+        still be saved later.
+        """
+        self._pending.raise_if_closed()
+        if self.statistics().stalled:
+            raise DiskStalled(None)
+        if self.applied_index == 0:
+            await trio.lowlevel.checkpoint()
+            return 0
+        async with background_tasks() as nursery:
+            nursery.start_soon(self._raise_when_stalled)
+            if not keep_tail:
+                self._loop.snapshots.drop_through = self.applied_index
+            index: Index = await self._loop.snapshots.request().wait()
+        # The core learns of the snapshot in the next turn of the loop.
+        while self.statistics().snapshot_index < index:
+            self._pending.raise_if_closed()
+            await trio.lowlevel.checkpoint()
+        return index
+
+    async def backup(self, path: str | Path, *, disk: Disk | None = None) -> Index:
+        """Save the state to a file for `quorum backup restore`; return the index of its last entry.
+
+        The file has all commands that were complete before this call. It replaces an existing file
+        only when it is complete. `disk` is a simulated disk, for tests. Raises `OSError`, and the
+        errors of `read_barrier` and `take_snapshot`.
+
+        Raises:
+            FileExistsError: the file is the backup of another cluster; the new one is beside it.
+
+        """
+        mark, snapshot = await open_current_snapshot(self)
+        with closing(snapshot):
+            await write_backup(Path(path), mark, snapshot, disk)
+        return mark.index
+
+    async def _raise_when_stalled(self) -> None:
+        """Raise `DiskStalled` once a write of the log, or a step of a snapshot, takes too long."""
+        config, snapshots = self._loop.config, self._loop.snapshots
+        work, deadline = None, inf
+        while not self.statistics().stalled and trio.current_time() < deadline:
+            await trio.sleep(config.heartbeat)
+            if snapshots.disk_work is not work:
+                work = snapshots.disk_work
+                seconds = inf if work is None else work.seconds_max(config.disk_grace)
+                deadline = trio.current_time() + seconds
+        raise DiskStalled(None)
+
+    def _best_successor(self) -> NodeId:
+        statistics = self.statistics()
+        match, voters = dict(statistics.match), statistics.members.voters
+        versions = dict(statistics.versions)
+        heirs = [
+            (versions[name] != NO_VERSION, name not in statistics.outvoted, match[name], at, name)
+            for name, at in statistics.contacts
+            if name in voters
+        ]
+        return max(heirs)[-1] if heirs else self.id
+
+    # State and notifications.
+
+    @property
+    def id(self) -> NodeId:
+        """This server's name."""
+        return self._loop.id
+
+    @property
+    def role(self) -> Role:
+        """Follower, candidate or leader."""
+        return self._loop.announced.role
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this server leads, as far as it knows; only `read_barrier` makes sure."""
+        return self._loop.announced.role is Role.LEADER
+
+    @property
+    def leader(self) -> NodeId | None:
+        """The current leader, as far as this server knows."""
+        return self._loop.announced.leader
+
+    @property
+    def term(self) -> Term:
+        """The newest term that this server has announced."""
+        return self._loop.announced.term
+
+    @property
+    def applied_index(self) -> Index:
+        """Index of the last entry that the state machine here has applied."""
+        return self._loop.applier.index
+
+    def statistics(self) -> Statistics:
+        """Return the core's state, for monitoring and tests."""
+        statistics = self._loop.core.statistics()
+        if why := self._loop.snapshots.why_not_saved:
+            statistics = attrs.evolve(statistics, why_not_saved=why)
+        if self._loop.is_closed:
+            statistics = _after_stop(statistics)
+        return self.amend_statistics(statistics) if self.amend_statistics else statistics
+
+    async def is_ready(self) -> bool:
+        """Return whether this server does its part; answer a readiness probe with this.
+
+        In a rollout, stop the next server only when this one is ready. `quorum.health.check` also
+        gives the reason.
+        """
+        await trio.lowlevel.checkpoint()
+        return health.check(self.statistics()).ready
+
+    def counters(self) -> Counters:
+        """Return the driver's counters since it started."""
+        return attrs.evolve(self._loop.counters)
+
+    async def wait_applied(self, index: Index) -> None:
+        """Wait until the machine here has applied the entry at `index` (read your writes)."""
+        self._pending.raise_if_closed()
+        await self._loop.applier.wait(index)
+
+    async def wait_leader(self) -> NodeId:
+        """Wait until a leader is known, and return its name."""
+        seen = await self.wait_role_change()
+        while seen.leader is None:
+            seen = await self.wait_role_change(seen)
+        return seen.leader
+
+    async def wait_role_change(self, after: Announce | None = None) -> Announce:
+        """Wait for an announcement (role, term, leader) other than `after`, and return it.
+
+        Announcements in quick succession may be seen as one; the last is never missed.
+        """
+        await trio.lowlevel.checkpoint()
+        self._pending.raise_if_closed()
+        while self._loop.announced is after:
+            await self._loop.announcement.wait()
+            self._pending.raise_if_closed()
+        return self._loop.announced
+
+
+def _after_stop(statistics: Statistics) -> Statistics:
+    """Return the last statistics of a core, without its leader and what only a leader knows."""
+    return attrs.evolve(
+        statistics,
+        stopped=True,
+        role=Role.FOLLOWER,
+        leader=None,
+        match=(),
+        contacts=(),
+        lease_end=-inf,
+        versions=(),
+        other_releases=(),
+        oldest_voter=None,
+    )
+
+
+def _wanted_members(
+    members: Members, old: NodeId | None, new: NodeId | None, address: str | None
+) -> Members:
+    """Return the members to ask for, or raise `ValueError` if the change does not fit them."""
+    if old is not None and old == new and old in members.everyone:
+        return attrs.evolve(members, addresses=[(old, address)] if address else [])
+    if old in members.everyone and new in members.everyone:
+        raise ValueError(
+            f"the members are {', '.join(members.everyone)}, so {new} has joined already. When it "
+            f"is ready, complete the exchange with `quorum members SERVERS remove {old}`"
+        )
+    if (old is not None and old not in members.everyone) or new in members.everyone:
+        raise ValueError(
+            f"the members are {', '.join(members.everyone)}; a server that is removed must be "
+            f"one of them, and a new one must not"
+        )
+    if new is None and members.voters == (old,):
+        raise ValueError(f"{old} is the only voter")
+    if address is not None:
+        _check_new_address(members, old, address)
+    return _exchanged(members, old, new, address)
+
+
+def _check_new_address(members: Members, old: NodeId | None, address: str) -> None:
+    """Raise `ValueError` for a wildcard, or for the address of a member that is not replaced."""
+    if address.rpartition(":")[0].strip("[]") in WILDCARDS:
+        raise ValueError(
+            f"the other servers cannot dial {address}; give the address at which they reach the "
+            f"new one"
+        )
+    replaced = (old, dict(members.replacing).get(old or ""))
+    for name, known in members.addresses:
+        if known == address and name not in replaced:
+            raise ValueError(
+                f"{address} is the address of {name}; give the new server an address of its own, "
+                f"or let it replace {name}"
+            )
+
+
+def _exchanged(
+    members: Members, old: NodeId | None, new: NodeId | None, address: str | None
+) -> Members:
+    """Return the members to ask for, so that `old` leaves, `new` joins, or both."""
+    voters, learners = set(members.voters), set(members.learners) - {old}
+    joining, addresses = set(members.joining), dict(members.addresses)
+    replacing = dict(members.replacing)
+    if new is None:
+        voters -= {old}
+    else:
+        learners.add(new)
+        if old is None or old in voters or old in joining:
+            joining.add(new)
+        if old is not None and (old in voters or old in replacing):
+            replacing[new] = replacing.get(old, old)
+        if address is not None:
+            addresses[new] = address
+    wanted = Members(voters, (), learners, addresses.items(), joining & learners)
+    return attrs.evolve(wanted, replacing=replacing.items())
+
+
+def call_meters(server: Server) -> Mapping[str, CallMeter]:
+    """Return the meters for `do` and `read`, of this process and of the server's clients."""
+    return server._meters  # noqa: SLF001 - not a part of the public interface
+
+
+def certificate_expiry(server: Server) -> CertificateExpiry | None:
+    """Return the watcher of a server's certificates, if its links have one."""
+    links = server._loop.links  # noqa: SLF001 - not a part of the public interface
+    return getattr(links, "certificate_expiry", None)
+
+
+def loop_of(server: Server) -> Loop:
+    """Return the driver of a server, for the layers of this package that run its queries."""
+    return server._loop  # noqa: SLF001 - not a part of the public interface
+
+
+def has_state(server: Server) -> bool:
+    """Return False while a restarted server waits for the leader's state, and must show none."""
+    return server._loop.applier.has_state  # noqa: SLF001 - not a part of the public interface
+
+
+def refuse_if_outvoted(server: Server) -> None:
+    """Raise `StateDiffers` if the server's state is known to be wrong."""
+    if server._loop.core.is_outvoted:  # noqa: SLF001 - not a part of the public interface
+        raise differs()
+
+
+def simulate_crash(server: Server) -> None:
+    """For tests: let the end of the server's block save nothing, as if its process were killed."""
+    if recorder := server._loop.recorder:  # noqa: SLF001 - not a part of the public interface
+        recorder.is_recording = False
+
+
+@asynccontextmanager
+async def handing_over(server: Server) -> AsyncIterator[None]:
+    """Pass leadership on at the end of the block, so that clients need not wait for an election.
+
+    That also happens if the block raises or is cancelled. But the last server with the right state
+    leads to the end. As a follower it could be left with commands that it has not applied, and
+    after an edit it would then wait for a state that no other server has (see `replay_check`).
+    """
+    loop = server._loop  # noqa: SLF001 - not a part of the public interface
+    loop.shield(is_on=not loop.is_closed)
+    try:
+        yield
+    finally:
+        statistics = server.statistics()
+        successors = set(statistics.members.voters) - {server.id, *statistics.outvoted}
+        if server.is_leader and successors:
+            seconds = HAND_OVER_TIMEOUTS * loop.config.election_timeout
+            with trio.move_on_after(seconds, shield=True), suppress(QuorumError):
+                await server.transfer_leadership()
+
+
+async def open_current_snapshot(server: Server) -> tuple[SnapshotMark, StoredSnapshot]:
+    """Take and open a snapshot with all commands that were complete before this call."""
+    await server.read_barrier()
+    loop = server._loop  # noqa: SLF001 - not a method, because it is not public
+    if loop.host.directory is not None:
+        return await loop.export()
+    await server.take_snapshot()
+    mark = loop.core.snapshot_mark
+    return mark, await loop.storage.open_snapshot(mark)
+
+
+def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
+    """Raise `ConfigError` if the storage or the link names another server or cluster."""
+    try:
+        check_name(id)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+    for what, names in (
+        ("servers", [id, getattr(storage, "node", id), getattr(links, "id", id)]),
+        ("clusters", [part.cluster for part in (storage, links) if hasattr(part, "cluster")]),
+    ):
+        if len(set(names)) > 1:
+            raise ConfigError(
+                f"server, storage and links were given the names of different {what}, "
+                f"{' and '.join(map(repr, dict.fromkeys(names)))}: give all of them the same"
+            )
+
+
+async def _warn_without_leader(server: Server, seconds: float) -> None:
+    """Log a warning, with the likely reason, whenever there has been no leader for `seconds`."""
+    with suppress(QuorumError):  # until the server stops
+        seen = await server.wait_role_change()
+        while True:
+            with trio.move_on_after(seconds) as patience:
+                while seen.leader is None:
+                    seen = await server.wait_role_change(seen)
+            if patience.cancelled_caught:
+                _log_missing_leader(server.statistics(), seconds)
+                while seen.leader is None:
+                    seen = await server.wait_role_change(seen)
+            while seen.leader is not None:
+                seen = await server.wait_role_change(seen)
+
+
+def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
+    if not statistics.members.everyone:
+        log_event(
+            WARNING,
+            "waiting",
+            "%(server)s has no members, and no leader has contacted it. If its cluster exists, "
+            "give it a `join` that it can reach, or call `add_member` in that cluster. Only if the "
+            "cluster has never run, stop one server, run `quorum init` on its directory, and start "
+            "it again; at any other time, that founds a second cluster",
+            server=statistics.id,
+        )
+    elif not statistics.removed:  # a removed server has already logged why it has no leader
+        log_event(
+            WARNING,
+            "no_leader",
+            "%(server)s has had no leader for %(seconds)d s, so it accepts no writes. Voters: "
+            "%(voters)s; without an answer: %(silent)s",
+            server=statistics.id,
+            seconds=seconds,
+            voters=", ".join(statistics.members.voters),
+            silent=", ".join(statistics.silent) or "none",
+        )
+
+
+def _log_expiry(server: NodeId, level: int, warning: str) -> None:
+    log_event(level, "certificate_expires", "%(warning)s", server=server, warning=warning)
+
+
+async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
+    id: NodeId,
+    host: MachineHost,
+    storage: Storage,
+    links: Link,
+    config: Config,
+    random: Random,
+    check: int,
+) -> Loop:
+    """Load the storage, and return the loop with the state from before the restart."""
+    machine, found = host.machine, await storage.load()
+    await host.open(storage)
+    recovered = await finish_recovery(id, host, storage, found)
+    kept, config = host.mark_in(recovered), host.adapt(config)
+    check_version(machine, recovered.mark.version, recovered.mark.index)
+    code = command_code_of(machine) if host.observer is None else None
+    record = (
+        await load_record(storage, found.server_id)
+        if machine.has_digest and host.observer is None
+        else None
+    )
+    applied = kept.index if kept else 0
+    if code is not None:
+        recovered = without_tail(recovered, record)
+        applied = applied_index_of(record, recovered)
+    core = Raft(
+        id,
+        recovered,
+        config,
+        now=trio.current_time(),
+        random=random,
+        machine_version=machine.version,
+        machine_release=machine.release,
+        machine_schemas=code.schemas if code else b"",
+        searching=True,
+        applied=applied,
+        code=code.identity if code else 0,
+        difference=record.difference if record else None,
+        # The entries after the snapshot run again, perhaps with another effect.
+        agreed=min(record.agreed, recovered.mark.index) if record else 0,
+    )
+    loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
+    if kept is not None:
+        await loop.applier.resume(kept)
+    if code is not None:
+        await replay(loop, recovered, record)
+    return loop
+
+
+@asynccontextmanager
+async def open_server(
+    id: NodeId,
+    machine: StateMachine,
+    *,
+    storage: Storage,
+    links: Link,
+    config: Config = Config(),  # noqa: B008 - a frozen value
+    random: Random | None = None,
+    check: int = 0,
+    timeout: float = inf,  # noqa: ASYNC109 - it limits each request, not this function
+) -> AsyncIterator[Server]:
+    """Run a server for as long as the `async with` block; leaving it stops the server.
+
+    `machine` must be in its initial state: snapshot and log bring it up to date, or, if it is
+    `OnDisk`, its own files and the rest of the log. The storage is
+    closed at the end. When the storage, the machine or the link fails, the block is cancelled and
+    the error raised. `random` must differ between servers, and between starts of one; by
+    default it does. After `timeout` seconds a read raises `Unavailable`, and a command or a change
+    `Indeterminate`.
+
+    The servers compare the states of a machine with a `state_digest` from time to time. In tests,
+    `check=1` takes a digest after every entry, so that a difference is reported with its exact
+    entry. A higher number takes one at each multiple. These digests block the event loop.
+    """
+    require_trio("quorum")
+    loop: Loop | None = None
+    host: MachineHost | None = None
+    problem: Exception | None = None
+    try:
+        _check_names(id, storage, links)
+        check_complete(storage)
+        check_usable(machine)
+        host = MachineHost(machine)
+        await host.call(lambda: resume_version(machine, 1, 0))
+        loop = await _prepare(id, host, storage, links, config, random or Random(), check)
+        loop.pending.timeout, stored = timeout, loop.core.snapshot_mark
+        async with trio.open_nursery() as nursery:
+            try:
+                with switching_often_in_thread(), trio.CancelScope() as block:
+                    await loop.start(nursery, stop=block.cancel)
+                    seconds = max(NO_LEADER_SECONDS_MIN, 10 * config.election_timeout)
+                    server = Server(loop)
+                    nursery.start_soon(_warn_without_leader, server, seconds)
+                    if expiry := certificate_expiry(server):
+                        nursery.start_soon(expiry.run, partial(_log_expiry, id))
+                    if isinstance(links, TcpLinks):
+                        keep = partial(keep_address, loop, links.announcer, nursery)
+                        nursery.start_soon(loop.supervise, keep)
+                    nursery.start_soon(loop.supervise, partial(keep_differences, loop))
+                    nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
+                    folder = storage.state_directory and storage.state_directory.parent
+                    resume = partial(loop.full_disk.run, folder, server.transfer_leadership)
+                    nursery.start_soon(loop.supervise, resume)
+                    yield server
+            except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
+                problem = error
+            finally:
+                loop.close(stopped)
+                nursery.cancel_scope.cancel()
+    finally:
+        with trio.CancelScope(shield=True):
+            try:
+                if loop is not None:
+                    await save_state(loop, stored)
+                if host is not None:
+                    await host.close()
+            finally:
+                await storage.close()
+        if loop is not None and loop.failure is not None:
+            raise loop.failure from problem  # even if the caller was cancelled meanwhile
+    if problem is not None:
+        raise problem

@@ -1,0 +1,245 @@
+"""Leader election: a job that runs in one process at a time, which is the holder of a lock.
+
+async with leading(lock, job): ...   # in the background, for as long as the block
+await lead(lock, job)                # in this task, until the job has ended
+
+The holder need not be Raft's leader, so the job goes on through Raft's elections.
+
+Trio and asyncio run the job in their own loop, and cancel it. For `quorum.blocking` the job is a
+plain function, which calls `token.check()` before each step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from functools import partial
+from logging import ERROR, INFO, WARNING
+from math import inf
+from typing import Any, Final, TypeAlias, overload
+
+import trio
+
+from quorum import ClusterRecovered
+from quorum._log import log_event
+from quorum.batteries._job_adapters import call_plain_job, open_with_thread_job
+from quorum.batteries._lock import (
+    EXPIRY_MARGIN,
+    LEASE,
+    AsyncioLock,
+    LeaseLost,
+    ThreadLock,
+    Token,
+    TrioLock,
+    check_lease,
+    hold,
+)
+from quorumkit._bridge.callers import Facade
+from quorumkit._bridge.from_asyncio import AsyncOpening, outlast
+from quorumkit._bridge.from_threads import is_blocking
+from quorumkit._bridge.opening import Opening
+from quorumkit._nursery import background_tasks
+
+AsyncJob: TypeAlias = Callable[[Token], Awaitable[object]]
+ThreadJob: TypeAlias = Callable[[Token], object]
+Turn: TypeAlias = Callable[[], AbstractAsyncContextManager[Token]]
+"""Calls `hold` with the arguments of an election."""
+
+RESTART_SECONDS: Final = 5.0
+"""The pause after a job of `leading` has failed, in which other processes get their turn."""
+
+
+@overload
+def lead(
+    lock: TrioLock | AsyncioLock,
+    job: AsyncJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> Coroutine[Any, Any, None]: ...
+@overload
+def lead(
+    lock: ThreadLock,
+    job: ThreadJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> None: ...
+def lead(
+    lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> Any:
+    """Run `job(token)` while holding the lock, so that only one caller runs it at a time.
+
+    The job is cancelled when the lease is lost, and restarted when the lock is acquired again. If
+    it returns or raises, this function does the same, and another caller takes over. An error is
+    also logged, because nothing may await this call. See `hold` for the arguments.
+    """
+    turn: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
+    if not is_blocking(lock):
+        return (_lead_in_task if isinstance(lock, Facade) else _lead)(turn, job, name)
+    while True:
+        with _logging_errors(), turn() as token, _logging_leadership(name, token):
+            call_plain_job(job, token)
+            return None
+        time.sleep(EXPIRY_MARGIN)
+
+
+@overload
+def leading(
+    lock: TrioLock,
+    job: AsyncJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> AbstractAsyncContextManager[None]: ...
+@overload
+def leading(
+    lock: AsyncioLock,
+    job: AsyncJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> AsyncOpening[None]: ...
+@overload
+def leading(
+    lock: ThreadLock,
+    job: ThreadJob,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+) -> Opening[None]: ...
+def leading(
+    lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> Any:
+    """Take part in the election in the background, and run `job(token)` whenever elected.
+
+    The block begins at once. At its end the job is cancelled and awaited, and the lock is released.
+    With asyncio and threads, `open()` and `close()` can take the place of the block. A job
+    that calls `close()` is cancelled in that call under asyncio; a thread gets a `RuntimeError`.
+
+    A job that raises is logged with its traceback. Another process takes over, and this one takes
+    part again after five seconds. A job that returns keeps the lock, so it runs once for each
+    holder. See `hold` for the arguments.
+    """
+    check_lease(lease)
+    if is_blocking(lock):
+        return open_with_thread_job(
+            lock, job, partial(leading, name=name, holder=holder, lease=lease)
+        )
+    turn = partial(hold, lock, name=name, holder=holder, lease=lease)
+    if isinstance(lock, Facade):
+        keep_leading = partial(_keep_leading, turn, _in_task(job), name)
+        return AsyncOpening(lambda _: _asyncio_task(keep_leading))
+    return _trio_task(partial(_keep_leading, turn, job, name))
+
+
+async def _lead(turn: Turn, job: AsyncJob, name: str | None) -> None:
+    while True:
+        with _logging_errors():
+            async with turn() as token:
+                with _logging_leadership(name, token):
+                    await job(token)
+                return
+        await _sleep(EXPIRY_MARGIN)
+
+
+async def _lead_in_task(turn: Turn, job: AsyncJob, name: str | None) -> None:
+    """Lead under asyncio, where earlier cancellations of the caller must not count."""
+    await asyncio.create_task(_lead(turn, _in_task(job), name))
+
+
+async def _keep_leading(turn: Turn, job: AsyncJob, name: str | None) -> None:
+    async def run_and_stay(token: Token) -> None:
+        await job(token)
+        await _sleep(inf)
+
+    while True:
+        with suppress(Exception):  # it has been logged
+            await _lead(turn, run_and_stay, name)
+        await _sleep(RESTART_SECONDS)
+
+
+@contextmanager
+def _logging_leadership(name: str | None, token: Token) -> Iterator[None]:
+    """Log when this process begins to lead, and when that ends for whatever reason."""
+    lock = "the lock" if name is None else f"the lock {name!r}"
+    text = "this process now leads: it holds %(lock)s with the token %(token)s"
+    log_event(INFO, "leading_began", text, lock=lock, token=int(token))
+    try:
+        yield
+    finally:
+        text = "this process no longer leads: it held %(lock)s with the token %(token)s"
+        log_event(INFO, "leading_ended", text, lock=lock, token=int(token))
+
+
+@contextmanager
+def _logging_errors() -> Iterator[None]:
+    """Log an error of a turn. Raise it, unless it only means that the lock is gone."""
+    try:
+        yield
+    except (LeaseLost, ClusterRecovered) as lost:
+        log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
+    except Exception as error:
+        text = "the job of a lock's holder has failed: %(error)s"
+        log_event(ERROR, "job_failed", text, error=repr(error), exc_info=error)
+        raise
+
+
+async def _sleep(seconds: float) -> None:
+    """Sleep in trio or asyncio. Repeat a cancellation of asyncio that the job has swallowed."""
+    if trio.lowlevel.in_trio_task():
+        await trio.sleep(seconds)
+    elif (task := asyncio.current_task()) and task.cancelling():
+        raise asyncio.CancelledError
+    elif seconds == inf:
+        await asyncio.Event().wait()
+    else:
+        await asyncio.sleep(seconds)
+
+
+def _in_task(job: AsyncJob) -> AsyncJob:
+    """Give an asyncio job a task of its own, so that its cancellations do not end the election.
+
+    Before Python 3.13, a `TaskGroup` whose task fails leaves its parent marked as cancelled.
+    """
+
+    async def run(token: Token) -> None:
+        token.check()  # another task may have blocked the loop meanwhile
+        await job(token)
+
+    async def run_and_wait(token: Token) -> None:
+        try:
+            await asyncio.create_task(run(token))
+        except asyncio.CancelledError as error:
+            await _sleep(0)  # raises if this task is the one that was cancelled
+            raise RuntimeError("the job has awaited something that was cancelled") from error
+        await _sleep(0)
+
+    return run_and_wait
+
+
+@asynccontextmanager
+async def _trio_task(run: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
+    async with background_tasks() as nursery:
+        nursery.start_soon(run)
+        yield
+
+
+@asynccontextmanager
+async def _asyncio_task(run: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
+    task = asyncio.create_task(run())
+    try:
+        yield
+    finally:
+        task.cancel()
+        try:
+            await asyncio.wait([task])
+        finally:  # the job needs its server until it has ended, to renew and release the lock
+            await outlast(task)

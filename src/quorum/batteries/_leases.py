@@ -1,0 +1,287 @@
+"""Keys with a value and a time to live, like keys with leases in etcd.
+
+    version = await leases.do(Leases.put, "leader", "ann", ttl=30.0, version=0)
+    await leases.do(Leases.renew, "leader", 30.0, version)
+    async for change in Changes(leases, "leader"): ...
+
+A TTL counts in cluster time, which stands still while there is no leader. So a key may expire late,
+but never before `ttl` seconds have passed since its owner sent the command.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import inf
+from typing import Any, Final, Generic, Literal, Self, TypeVar
+
+from attrs import define, evolve, field, frozen
+
+from quorum import NOW, Moment, QuorumError, command
+from quorum._objects.topics import note_change, note_read, tracked
+from quorum.batteries._sizes import size_of
+from quorum.lowlevel import Expiring
+
+V = TypeVar("V")
+
+HISTORY_MAX: Final = 1024
+"""The number of changes kept for watchers. All replicas must agree on it, so never change it."""
+
+HISTORY_BYTES_MAX: Final = 16 << 20
+"""The size of the keys and values in those changes. The newest change is kept in any case."""
+
+
+class ChangesLost(QuorumError):
+    """A watcher is too far behind. Read the keys again, and watch from that revision."""
+
+
+@frozen
+class Lease(Generic[V]):
+    """The record that is stored under a key."""
+
+    value: V
+    version: int
+    """The revision of the `put` that stored it. It only grows, so it is a fencing token."""
+    expires: float | None = None
+    """Cluster time in seconds; None: never."""
+
+
+@frozen
+class Change(Generic[V]):
+    """One change of a key. A renewal is not a change."""
+
+    revision: int
+    kind: Literal["put", "deleted", "expired"]
+    key: str
+    value: V
+    """The new value, or the last one of a key that is gone."""
+
+
+@define(slots=False)
+class Leases(Expiring, Generic[V]):
+    """A map from text keys to values that may expire.
+
+    Commands with a `version` are compare-and-set: they change a key only if it has this version.
+    Version 0 means that the key does not exist.
+
+    A field of a value that has its default does not count towards the 16 MiB of the history, so
+    that a change has one size in all releases. The exception is a new field whose factory makes
+    over 256 bytes (each item counts 16 more): it counts in the newer release only, so the servers
+    differ. That also holds for the items of a `Queue`. `check_upgrade` finds it with a `put`.
+    """
+
+    keys: dict[str, Lease[V]] = field(factory=dict)
+    revision: int = 0
+    """Counts changes, and leaps when the cluster is recovered."""
+    history: list[Change[V]] = field(factory=list)
+    deadlines: list[tuple[float, str]] = field(factory=list)
+    """The keys that expire, sorted by time."""
+    history_bytes: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        self.history_bytes = self.history_bytes or sum(map(_size, self.history))  # an old snapshot
+
+    @command
+    def put(
+        self,
+        key: str,
+        value: V,
+        ttl: float | None = None,
+        version: int | None = None,
+        at: Moment = NOW,
+    ) -> int:
+        """Store a value for `ttl` seconds, or for ever. Return its version; 0 after a mismatch."""
+        expires = None if ttl is None else _deadline(ttl, at)
+        if not self._matches(key, version, at):
+            return 0
+        self._record("put", key, value)
+        self._store(key, Lease(value, self.revision, expires))
+        return self.revision
+
+    @command
+    def renew(self, key: str, ttl: float, version: int | None = None, at: Moment = NOW) -> bool:
+        """Let a key expire in `ttl` seconds. Return False if it is gone, or after a mismatch."""
+        expires = _deadline(ttl, at)
+        if not self._matches(key, version, at) or key not in self.keys:
+            return False
+        self._store(key, evolve(self.keys[key], expires=expires))
+        return True
+
+    @command
+    def delete(self, key: str, version: int | None = None, at: Moment = NOW) -> bool:
+        """Delete a key. Return False if it is gone, or after a mismatch."""
+        if not self._matches(key, version, at) or key not in self.keys:
+            return False
+        self._record("deleted", key, self._pop(key).value)
+        return True
+
+    @command
+    def delete_prefix(self, prefix: str, at: Moment = NOW) -> int:
+        """Delete all keys that begin with `prefix`, and return their number."""
+        return sum(self.delete(key, at=at) for key in self.items(prefix))
+
+    @tracked
+    def get(self, key: str) -> Lease[V] | None:
+        """Return what is stored under a key."""
+        note_read(self, key)
+        return self.keys.get(key)
+
+    def items(self, prefix: str = "") -> dict[str, Lease[V]]:
+        """Return the keys that begin with `prefix`, sorted. This looks at all keys."""
+        return {key: self.keys[key] for key in sorted(k for k in self.keys if k.startswith(prefix))}
+
+    def listing(self, prefix: str = "") -> tuple[int, dict[str, Lease[V]]]:
+        """Return the revision together with `items`, so that `Changes` can continue from there."""
+        return self.revision, self.items(prefix)
+
+    def changes(
+        self, prefix: str, after: int | None, limit: int = HISTORY_MAX
+    ) -> tuple[int, list[Change[V]] | None]:
+        """Return the revision to continue from, and the changes after a revision; None if lost.
+
+        This is the query that `Changes` watches. It returns at most `limit` changes. If only keys
+        with other prefixes change, the result changes just often enough to keep the watcher within
+        the history.
+        """
+        if after is None:
+            return self.revision, []
+        behind = max(0, self.revision - after)
+        if behind > len(self.history):
+            return after, None
+        recent = self.history[len(self.history) - behind :]
+        found = [change for change in recent if change.key.startswith(prefix)]
+        if len(found) > limit:
+            return found[limit].revision - 1, found[:limit]
+        kept = HISTORY_MAX if self.history_bytes < HISTORY_BYTES_MAX // 16 else len(self.history)
+        return self.revision if found or behind >= kept // 16 else after, found
+
+    def next_expiry(self) -> float | None:
+        """See `Expiring.next_expiry`."""
+        return self.deadlines[0][0] if self.deadlines else None
+
+    def _expire(self, now: float) -> None:
+        while self.deadlines and self.deadlines[0][0] <= now:
+            _, key = self.deadlines[0]
+            self._record("expired", key, self._pop(key).value)
+
+    def _after_recovery(self, at: Moment) -> None:
+        """Skip the revisions that may have been lost, so that all watchers get `ChangesLost`."""
+        self.revision = max(self.revision, at.index)
+        self.history, self.history_bytes = [], 0
+
+    def _matches(self, key: str, version: int | None, at: Moment) -> bool:
+        """Expire what is due, then compare the key's version."""
+        self._expire(at.time)
+        return version in (None, self.keys[key].version if key in self.keys else 0)
+
+    def _store(self, key: str, lease: Lease[V]) -> None:
+        if key in self.keys:
+            self._pop(key)
+        note_change(self, key)
+        self.keys[key] = lease
+        if lease.expires is not None:
+            insort(self.deadlines, (lease.expires, key))
+
+    def _pop(self, key: str) -> Lease[V]:
+        note_change(self, key)
+        lease = self.keys.pop(key)
+        if lease.expires is not None:
+            del self.deadlines[bisect_left(self.deadlines, (lease.expires, key))]
+        return lease
+
+    def _record(self, kind: Literal["put", "deleted", "expired"], key: str, value: V) -> None:
+        self.revision += 1
+        self.history.append(Change(self.revision, kind, key, value))
+        self.history_bytes += _size(self.history[-1])
+        while len(self.history) > (HISTORY_MAX if self.history_bytes <= HISTORY_BYTES_MAX else 1):
+            self.history_bytes -= _size(self.history.pop(0))
+
+
+def _size(change: Change[Any]) -> int:
+    return size_of(change.key) + size_of(change.value)
+
+
+def _deadline(ttl: float, at: Moment) -> float:
+    if not 0 < ttl < inf:
+        raise ValueError(f"ttl is {ttl} s, must be above 0 and finite")
+    return at.time + ttl
+
+
+class Changes:
+    """Iterates over every change of the keys with a prefix, in order, including expirations.
+
+    Use `async for` with trio and asyncio, and `for` with `quorum.blocking`.
+
+    Args:
+        leases: a replica or a client of `Leases`.
+        prefix: the beginning of the keys.
+        after: a revision, for example from `Leases.listing`; None: when the iteration begins.
+
+    Raises:
+        ChangesLost: the watcher is more than `HISTORY_MAX` changes or `HISTORY_BYTES_MAX` behind,
+            or the cluster was recovered.
+
+    """
+
+    def __init__(self, leases: Any, prefix: str = "", after: int | None = None) -> None:
+        self._leases, self._prefix, self._after = leases, prefix, after
+        self._request(HISTORY_MAX)
+        self._received: deque[Change[Any]] = deque()
+        self._is_lost = False
+        self._has_answer = False
+        """True from an answer until the next request, whose watch has not connected yet."""
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, after which the iteration goes on by itself."""
+        return not self._is_lost and (self._has_answer or bool(self._watch.connected))
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change[Any]:
+        while self._must_wait():
+            with self._fewer_if_too_large():
+                self._receive(*await anext(self._watch))
+        return self._received.popleft()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change[Any]:
+        while self._must_wait():
+            with self._fewer_if_too_large():
+                self._receive(*next(self._watch))
+        return self._received.popleft()
+
+    def _must_wait(self) -> bool:
+        if self._is_lost:
+            raise ChangesLost(
+                f"the changes after revision {self._after} are no longer kept: read "
+                f"`Leases.listing`, and watch from its revision"
+            )
+        return not self._received
+
+    def _receive(self, revision: int, changes: list[Change[Any]] | None) -> None:
+        self._is_lost, self._has_answer = changes is None, True
+        self._received.extend(changes or ())
+        if revision != self._after:
+            self._after = revision
+            self._request(min(2 * self._limit, HISTORY_MAX))
+
+    def _request(self, limit: int) -> None:
+        self._limit = limit
+        self._watch = self._leases.watch(Leases.changes, self._prefix, self._after, limit)
+
+    @contextmanager
+    def _fewer_if_too_large(self) -> Iterator[None]:
+        """Ask for fewer changes at a time if they do not fit into one reply to a client."""
+        self._has_answer = False
+        try:
+            yield
+        except ValueError:
+            if self._limit == 1:
+                raise
+            self._request(max(1, self._limit // 16))

@@ -1,0 +1,607 @@
+"""A distributed lock with a lease and fencing tokens.
+
+async with hold(lock) as token: ...        # this block alone, once
+async with hold(locks, name="pump"): ...   # one of many locks, by name
+
+**The lease** frees the lock when its holder crashes. It lasts for some seconds of cluster time, and
+is renewed while the block runs. If the holder cannot renew it in time, its block is cancelled
+shortly before another client can acquire the lock. A thread cannot be cancelled, and calls
+`token.check()` instead. This depends on the clocks, and stops no request in flight.
+
+**The fencing token** makes the lock safe. It increases with each holder. Send it with each request
+to the protected resource, which must reject tokens below the highest one it has seen.
+
+**Waiters form a queue,** and get the lock in the order of their requests. A waiter renews its place
+as a holder renews its lease, so the others can pass a waiter that has died.
+
+**A recovered cluster** may have forgotten a holder, which runs on until its lease ends. So `hold`
+starts no block for `RECOVERY_WAIT` after the recovery. A client renews often enough to notice the
+recovery in that time, however long its lease is. All tokens from before are revoked, and the new
+ones are higher.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
+from itertools import takewhile
+from logging import WARNING
+from math import inf
+from typing import Any, Final, Self, TypeAlias, overload
+
+import trio
+from attrs import define, field
+
+from quorum import (
+    NOW,
+    Client,
+    ClusterRecovered,
+    Indeterminate,
+    Moment,
+    QuorumError,
+    Replica,
+    Stopped,
+    Unavailable,
+    command,
+)
+from quorum._log import log_event
+from quorum._objects.topics import note_change, note_read, tracked
+from quorumkit._bridge.callers import Facade
+from quorumkit._bridge.from_asyncio import AsyncioCallers
+from quorumkit._bridge.from_threads import ThreadCallers
+from quorumkit._leased import Leased
+from quorumkit._nursery import background_tasks
+
+LEASE: Final = 15.0
+"""Seconds until the lock of a crashed holder expires."""
+
+TRUSTED: Final = 0.9
+"""The fraction of a lease that its holder relies on, because clock rates may differ by 10 %."""
+
+STAMP_SECONDS: Final = 0.001
+"""The resolution of cluster time. A lease may end this much earlier than its duration says."""
+
+SLOW_ANSWERS_MAX: Final = 8
+"""Answers in a row that may each take over a third of the lease, before `hold` gives up."""
+
+RECOVERY_WAIT: Final = LEASE
+"""Seconds for which no block starts after a recovery of the cluster."""
+
+EXPIRY_MARGIN: Final = 0.05
+"""Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
+
+PLACE_SECONDS_MAX: Final = 15.0
+"""A waiter's place in the queue lasts for its lease, but at most this long. All replicas must agree
+on this number, so never change it."""
+
+RETRY_SECONDS: Final = 0.25
+"""The pause after a request has failed. A server whose state differs refuses without any delay."""
+
+RELEASE_SECONDS: Final = 1.0
+"""Seconds for which the end of a block waits for the release, before that moves to a task."""
+
+PAUSE_SECONDS_MIN: Final = 0.25
+"""A renewal that begins so late shows that the holder's own process did not let it run."""
+
+
+class LeaseLost(QuorumError):
+    """The lease could not be renewed in time: the block was cancelled, others may have the lock."""
+
+
+class Token(int, Leased):
+    """The fencing token of a lock that `hold` has acquired. Use it as any other integer."""
+
+    def __new__(cls, number: int, deadline: float = inf) -> Self:  # noqa: ARG004 - for `__init__`
+        """Make a token whose holder may rely on the lock until `deadline`, on trio's clock."""
+        return super().__new__(cls, number)
+
+    def __init__(self, number: int, deadline: float = inf) -> None:  # noqa: ARG002 - for `__new__`
+        Leased.__init__(self, deadline)
+        self._renewal_due, self._renewal_began = inf, inf
+        self._why_ended = ""
+
+    def __reduce__(self) -> tuple[type[int], tuple[int]]:
+        return int, (int(self),)
+
+    def check(self) -> None:
+        """Raise `LeaseLost` unless the lock is still held. Any thread may call this.
+
+        It raises before another caller can acquire the lock. Call it before each step in a thread,
+        and after code that has blocked the event loop. In a forked process it always raises.
+        """
+        if not self.seconds_left():
+            raise LeaseLost(
+                f"the lock with token {self} {self._why_ended or self._explain_end()}. Another "
+                f"holder may be running: begin again"
+            )
+
+    def end(self) -> None:
+        """Let `check` raise from now on."""
+        self._why_ended = self._why_ended or self._explain_end()
+        super().end()
+
+    def _explain_end(self) -> str:
+        if self._now() < self.deadline:
+            return "was released or taken"
+        pause = min(self._now(), self._renewal_began) - self._renewal_due
+        if pause < PAUSE_SECONDS_MIN:
+            return "could not be renewed in time; a longer `lease=` outlasts longer delays"
+        return (
+            f"could not be renewed in time, because this process was computing or paused for at "
+            f"least {pause:.1f} s, as in a long call of C code. Pass a longer `lease=`, or compute "
+            f"in another process"
+        )
+
+    def _expect_renewal(self, due: float) -> None:
+        # A slow answer to the last request is no pause of this process.
+        self._renewal_due, self._renewal_began = max(due, self._now()), inf
+
+    def wait(self, seconds: float = inf) -> None:
+        """Sleep in a thread, but raise `LeaseLost` as soon as the lock is no longer held.
+
+        Use it in place of `time.sleep`, so that a job stops at once when its program does.
+        """
+        self.wait_until_over(seconds)
+        self.check()
+
+
+@define
+class Lock:
+    """A replicated lock with at most one holder at a time."""
+
+    token: int = 0
+    """The holder's fencing token; 0 if the lock is free."""
+    holder: str = ""
+    """The holder's name, for display."""
+    until: float = 0.0
+    """End of the lease, in cluster time."""
+    recovered_at: float | None = None
+    """The cluster time of the cluster's last recovery."""
+    waiters: dict[int, float] = field(factory=dict)
+    """The queue: each waiter's ticket, and the cluster time from which others may pass it."""
+
+    @command
+    def acquire(self, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
+        """Take the lock if it is free or its lease has ended, unless other callers wait for it.
+
+        Return `(token, 0)` on success, or else `(0, seconds until the current lease expires)`.
+        Just after a recovery it is `(token, seconds for which a forgotten holder may still run)`.
+        """
+        return self._acquire(0, holder, lease, at)
+
+    @command
+    def acquire_in_turn(
+        self, ticket: int, holder: str, lease: float, at: Moment = NOW
+    ) -> tuple[int, float, int]:
+        """Like `acquire`, but a caller that does not get the lock keeps a place in the queue.
+
+        The third result is the ticket for that place, or 0 with the lock. Pass 0 at first, and then
+        repeat the call with the ticket well within `lease` and `PLACE_SECONDS_MAX`.
+        """
+        ticket = ticket or at.index
+        # A waiter that is only a little late keeps its place, unless another one passes it.
+        long_ago = at.time - PLACE_SECONDS_MAX
+        self.waiters = {each: end for each, end in self.waiters.items() if end > long_ago}
+        self.waiters[ticket] = at.time + min(lease, PLACE_SECONDS_MAX)
+        token, left = self._acquire(ticket, holder, lease, at)
+        return token, left, 0 if token else ticket
+
+    @command
+    def stop_waiting(self, ticket: int) -> None:
+        """Give up a place in the queue."""
+        self.waiters.pop(ticket, None)
+
+    @command
+    def renew(self, token: int, lease: float, at: Moment = NOW) -> bool:
+        """Extend the lease, counting from now; return False if the token does not hold the lock."""
+        if not token or token != self.token:
+            return False
+        self.until = at.time + lease
+        return True
+
+    @command
+    def release(self, token: int) -> bool:
+        """Release the lock; return False if the token does not hold it."""
+        if not token or token != self.token:
+            return False
+        self.token, self.holder, self.until = 0, "", 0.0
+        return True
+
+    def is_free(self) -> bool:
+        """Return True if the lock has no holder and no waiter. An expired one still counts."""
+        return not self.token and not self.waiters
+
+    def is_turn_of(self, ticket: int) -> bool:
+        """Return True if the lock has no holder, and no waiter is ahead of this ticket."""
+        return not self.token and next(iter(self.waiters), ticket) == ticket
+
+    def _acquire(self, ticket: int, holder: str, lease: float, at: Moment) -> tuple[int, float]:
+        ahead = list(takewhile(lambda each: each != ticket, self.waiters))
+        held_until = self.until if self.token else 0.0
+        blocked_until = max([held_until, *(self.waiters[each] for each in ahead)])
+        if at.time < blocked_until:
+            return 0, blocked_until - at.time
+        for each in (*ahead, ticket):
+            self.waiters.pop(each, None)
+        self.token, self.holder, self.until = at.index, holder, at.time + lease
+        return self.token, _recovery_wait(self.recovered_at, at)
+
+    def _has_expired(self, at: Moment) -> bool:
+        return self.until <= at.time and all(end <= at.time for end in self.waiters.values())
+
+    def _after_recovery(self, at: Moment) -> None:
+        self.recovered_at = at.time
+        if self.token:
+            self.token = at.index  # its holder cannot renew it, and the lease runs out
+
+
+@define
+class Locks:
+    """Named locks, which are created on demand and deleted when they are free again."""
+
+    held: dict[str, Lock] = field(factory=dict)
+    recovered_at: float | None = None
+    """See `Lock.recovered_at`."""
+
+    @command
+    def acquire(self, name: str, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
+        """See `Lock.acquire`."""
+        return self._lock_for(name, at).acquire(holder, lease, at)
+
+    @command
+    def acquire_in_turn(
+        self, name: str, ticket: int, holder: str, lease: float, at: Moment = NOW
+    ) -> tuple[int, float, int]:
+        """See `Lock.acquire_in_turn`."""
+        return self._lock_for(name, at).acquire_in_turn(ticket, holder, lease, at)
+
+    @command
+    def stop_waiting(self, name: str, ticket: int) -> None:
+        """See `Lock.stop_waiting`."""
+        if name in self.held:
+            self.held[name].stop_waiting(ticket)
+            self._delete_if_free(name)
+
+    @command
+    def renew(self, name: str, token: int, lease: float, at: Moment = NOW) -> bool:
+        """See `Lock.renew`."""
+        return name in self.held and self.held[name].renew(token, lease, at)
+
+    @command
+    def release(self, name: str, token: int) -> bool:
+        """See `Lock.release`."""
+        if name not in self.held or not self.held[name].release(token):
+            return False
+        self._delete_if_free(name)
+        return True
+
+    @tracked
+    def is_free(self, name: str) -> bool:
+        """See `Lock.is_free`."""
+        note_read(self, name)
+        return name not in self.held
+
+    @tracked
+    def is_turn_of(self, name: str, ticket: int) -> bool:
+        """See `Lock.is_turn_of`."""
+        note_read(self, name)
+        return name not in self.held or self.held[name].is_turn_of(ticket)
+
+    def _lock_for(self, name: str, at: Moment) -> Lock:
+        """Delete the locks that have expired. Return this one, which is created if necessary."""
+        for expired in [each for each, lock in self.held.items() if lock._has_expired(at)]:  # noqa: SLF001 - of this module
+            note_change(self, expired)
+            del self.held[expired]
+        note_change(self, name)
+        return self.held.setdefault(name, Lock(recovered_at=self.recovered_at))
+
+    def _delete_if_free(self, name: str) -> None:
+        note_change(self, name)
+        if self.held[name].is_free():
+            del self.held[name]
+
+    def _after_recovery(self, at: Moment) -> None:
+        self.recovered_at = at.time
+
+
+TrioLock: TypeAlias = Replica[Lock] | Replica[Locks] | Client[Lock] | Client[Locks]
+AsyncioLock: TypeAlias = Facade[AsyncioCallers, TrioLock]
+ThreadLock: TypeAlias = Facade[ThreadCallers, TrioLock]
+
+
+def _recovery_wait(recovered_at: float | None, at: Moment) -> float:
+    """Return the seconds for which a holder from before the recovery may still run."""
+    if recovered_at is None:
+        return 0.0
+    return max(0.0, recovered_at + RECOVERY_WAIT - at.time)
+
+
+class _LockReference:
+    """One caller's requests to a single `Lock`, or to one named lock of `Locks`."""
+
+    def __init__(
+        self, lock: Replica[Any] | Client, name: str | None, holder: str, lease: float
+    ) -> None:
+        self._lock: Any = lock
+        self._kind: Any = Lock if name is None else Locks
+        self._names = () if name is None else (name,)
+        self._holder, self.lease = holder, lease
+        self.period = (min(lease, RECOVERY_WAIT) if isinstance(lock, Client) else lease) / 3
+        """Seconds between two renewals."""
+        self._ticket = 0
+        """This caller's place in the queue; 0 if it has none."""
+
+    def trusted_until(self, asked: float) -> float:
+        """Return the time until which a lease lasts at least, if it was asked for at `asked`."""
+        return asked + self.lease * TRUSTED - STAMP_SECONDS
+
+    async def acquire(self) -> tuple[int, float]:
+        """Take the lock, or a place in its queue; see `Lock.acquire` for the result.
+
+        A caller that is cancelled takes nothing. An outage does not fail the caller.
+        """
+        has_warned = False
+        while True:
+            try:
+                token, left, self._ticket = await self._lock.do_or_undo(self._try, self._give_back)
+            except (Indeterminate, Unavailable) as error:
+                if not has_warned:
+                    text = (
+                        "%(holder)s cannot ask for a lock, and keeps trying. Check that most "
+                        "servers run, and that their addresses are right: %(error)s"
+                    )
+                    log_event(
+                        WARNING, "lock_unreachable", text, holder=self._holder, error=str(error)
+                    )
+                has_warned = True
+                await trio.sleep(RETRY_SECONDS)
+            else:
+                return token, left
+
+    async def wait_for_turn(self, seconds: float) -> None:
+        """Wait for this caller's turn, at most `seconds`, or until its place must be renewed."""
+        seconds = min(seconds, self.lease / 3, PLACE_SECONDS_MAX / 3)
+        answers = self._lock.watch(self._kind.is_turn_of, *self._names, self._ticket)
+        with trio.move_on_after(seconds + EXPIRY_MARGIN), suppress(Indeterminate, Unavailable):
+            async for is_turn in answers:
+                if is_turn:
+                    return
+
+    async def stop_waiting(self) -> None:
+        """Give up this caller's place in the queue, if it has one."""
+        if self._ticket:
+            await self._do_eventually(self._kind.stop_waiting, self._ticket)
+
+    async def renew(self, token: int) -> bool:
+        """See `Lock.renew`. It is harmless to repeat, so this continues until it has an answer."""
+        while True:
+            with suppress(Indeterminate, Unavailable):
+                return bool(await self._lock.do(self._kind.renew, *self._names, token, self.lease))
+            await trio.sleep(min(RETRY_SECONDS, self.period))
+
+    async def release(self, token: int) -> None:
+        """Release the lock."""
+        await self._do_eventually(self._kind.release, token)
+
+    async def release_after_block(self, token: Token) -> None:
+        """Release the lock in the background, when its block in asyncio or a thread has ended."""
+
+        async def release(lock: Any) -> None:
+            while token.is_used_elsewhere:  # noqa: ASYNC110 - another thread changes it
+                await trio.sleep(EXPIRY_MARGIN)
+            await lock.do(self._kind.release, *self._names, int(token))
+
+        with trio.move_on_after(EXPIRY_MARGIN, shield=True), _ignoring_failure():
+            await self._lock.do_or_undo(release, _leave_as_it_is)
+
+    async def _do_eventually(self, command: Callable[..., object], number: int) -> None:
+        """Send a command even if cancelled. In an outage, that continues in the background."""
+
+        async def send(lock: Any) -> None:
+            await lock.do(command, *self._names, number)
+
+        with _ignoring_failure():
+            with (
+                trio.move_on_after(RELEASE_SECONDS, shield=True),
+                suppress(Indeterminate, Unavailable),
+            ):
+                await send(self._lock)  # `do_or_undo` would queue it behind all waiters
+                return
+            with trio.move_on_after(RETRY_SECONDS, shield=True):
+                await self._lock.do_or_undo(send, _leave_as_it_is)
+
+    async def _try(self, lock: Any) -> tuple[int, float, int]:
+        """Make one attempt; see `Lock.acquire_in_turn` for the result."""
+        arguments = *self._names, self._ticket, self._holder, self.lease
+        token, left, ticket = await lock.do(self._kind.acquire_in_turn, *arguments)
+        return token, left, ticket
+
+    async def _give_back(self, lock: Any, result: tuple[int, float, int]) -> None:
+        token, _, ticket = result
+        if token:
+            await lock.do(self._kind.release, *self._names, token)
+        elif ticket:
+            await lock.do(self._kind.stop_waiting, *self._names, ticket)
+
+
+@contextmanager
+def _ignoring_failure() -> Iterator[None]:
+    """Ignore that something could not be given back, because it expires anyway."""
+    try:
+        yield
+    except ClusterRecovered:
+        raise  # a client is told only once
+    except QuorumError:
+        pass
+
+
+async def _leave_as_it_is(_lock: object, _result: None) -> None:
+    """Do nothing: a release is not undone."""
+
+
+@overload
+def hold(
+    lock: TrioLock | AsyncioLock, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> AbstractAsyncContextManager[Token]: ...
+@overload
+def hold(
+    lock: ThreadLock, *, name: str | None = None, holder: str = "", lease: float = LEASE
+) -> AbstractContextManager[Token]: ...
+def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE) -> Any:
+    """Acquire the lock, run the block with the fencing token, and release the lock.
+
+    Callers get the lock in the order of their requests. A caller that is cancelled while it waits
+    takes nothing, and delays no other. The lock is released only after the block has ended.
+    During an outage, the release follows when a majority answers again.
+    The lock is not reentrant: a block that asks for it again waits for ever.
+
+    With `quorum.blocking` write a plain `with`. A thread cannot be cancelled, so it calls
+    `token.check()` before each step, and gets the errors when its block ends.
+
+    Args:
+        lock: a replica or a client of `Lock` or `Locks`, for trio, asyncio or threads.
+        name: selects one lock of `Locks`.
+        holder: the holder's name, for display; by default the server's name, or "client".
+        lease: seconds until the lock expires if the holder crashes. It must be much longer than an
+            election, or a leader change loses the lock.
+
+    Raises:
+        LeaseLost: the lease could not be renewed in time. The block was cancelled.
+            Also raised before the block if the lease is too short for the cluster's round trips.
+        ClusterRecovered: a client has found its cluster recovered. The block was cancelled, unless
+            it had ended.
+        ValueError: the lease is not above 0.
+        Stopped: the local server has stopped. The block was cancelled.
+
+    """
+    check_lease(lease)
+    if isinstance(lock, Facade):
+        return lock.callers.enter(_hold(lock.inner, name, holder, lease))
+    return _hold(lock, name, holder, lease)
+
+
+def check_lease(lease: float) -> None:
+    """Raise `ValueError` unless a lease can be so many seconds long."""
+    if not lease > 0:
+        raise ValueError(f"lease is {lease} s, must be above 0")
+
+
+@asynccontextmanager
+async def _hold(
+    lock: TrioLock, name: str | None, holder: str, lease: float
+) -> AsyncIterator[Token]:
+    holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
+    one = _LockReference(lock, name, holder, lease)
+    try:
+        number, asked = await _acquire(one)
+    finally:
+        await one.stop_waiting()
+    async with _holding(one, number, asked) as token:
+        yield token
+
+
+@asynccontextmanager
+async def hold_acquired(
+    locks: TrioLock, name: str, number: int, lease: float, asked: float
+) -> AsyncIterator[Token]:
+    """Like `hold`, for a lock that another command has acquired, which was sent at `asked`."""
+    one = _LockReference(locks, name, "", lease)
+    fresh = await _refresh(one, number, asked)
+    if fresh is None:
+        raise LeaseLost(f"the lock with token {number} was taken before its block ran: begin again")
+    async with _holding(one, number, fresh) as token:
+        yield token
+
+
+@asynccontextmanager
+async def _holding(one: _LockReference, number: int, asked: float) -> AsyncIterator[Token]:
+    """Renew a lease during the block, and release the lock after it."""
+    token = Token(number, one.trusted_until(asked))
+    token._expect_renewal(asked + one.period)  # noqa: SLF001 - of this module
+    until_the_end = trio.CancelScope(shield=True)
+    try:
+        async with background_tasks() as nursery:
+            with trio.CancelScope(deadline=token.deadline) as block:
+                nursery.start_soon(_keep, one, token, asked, block, until_the_end)
+                try:
+                    yield token
+                finally:
+                    until_the_end.cancel()
+            token.check()
+    finally:
+        token.end()
+        if token.is_used_elsewhere:
+            await one.release_after_block(token)
+        else:
+            await one.release(number)
+
+
+async def _acquire(lock: _LockReference) -> tuple[int, float]:
+    """Wait for the lock; return the token and the time at which its lease was asked for."""
+    while True:
+        asked = trio.current_time()
+        token, left = await lock.acquire()
+        if not token:
+            await lock.wait_for_turn(left)
+        elif left:  # the cluster was just recovered
+            await lock.release(token)
+            await trio.sleep(left + EXPIRY_MARGIN)
+        elif (fresh := await _refresh(lock, token, asked)) is not None:
+            return token, fresh
+
+
+async def _refresh(lock: _LockReference, token: int, asked: float) -> float | None:
+    """Renew a lease whose answer was slow. Return when it was asked for; None if it is lost."""
+    try:
+        for _ in range(SLOW_ANSWERS_MAX):
+            if trio.current_time() < min(asked + lock.lease / 3, lock.trusted_until(asked)):
+                return asked
+            asked = trio.current_time()
+            if not await lock.renew(token):
+                return None
+    except BaseException:
+        await lock.release(token)
+        raise
+    await lock.release(token)
+    raise LeaseLost(
+        f"a lease of {lock.lease} s is too short, because the cluster needs over a third of it to "
+        f"answer; the block did not run: choose a longer `lease=`"
+    )
+
+
+async def _keep(
+    lock: _LockReference,
+    token: Token,
+    asked: float,
+    block: trio.CancelScope,
+    until_the_end: trio.CancelScope,
+) -> None:
+    """Renew the lease long before it ends, and move the deadline of the block with it.
+
+    A block that is cancelled from outside may still clean up, or wait for a thread. Its token ends,
+    which tells that thread to stop, but the lease is renewed until the block has ended.
+    """
+    try:
+        while True:
+            await trio.sleep_until(asked + lock.period)
+            asked = token._renewal_began = trio.current_time()  # noqa: SLF001 - of this module
+            if not await lock.renew(int(token)) or not token.seconds_left():
+                return
+            block.deadline = token.deadline = lock.trusted_until(asked)
+            token._expect_renewal(asked + lock.period)  # noqa: SLF001 - of this module
+    except trio.Cancelled:
+        token.end()
+        with until_the_end, suppress(Stopped):
+            await trio.sleep_until(asked + lock.period)
+            while await lock.renew(int(token)):  # noqa: ASYNC110 - it polls nothing
+                await trio.sleep(lock.period)
+        raise
+    finally:
+        token.end()
+        block.cancel()

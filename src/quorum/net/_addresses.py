@@ -1,0 +1,71 @@
+"""Decides which address a server has. Each server is the only owner of its address.
+
+Its settings alone do not always tell. If its entry in `members` differs from `listen`, that entry
+may be a proxy in front of it, or the address of a machine that is gone. So:
+
+1. A server calls all members, and announces both addresses in its handshake.
+2. Its peers *probe* the `candidates` in order, and tell it the first one at which it has answered
+   (`quorum.net._announcer`).
+3. It chooses among those (`OwnAddress`), and stores its choice in the configuration
+   (`quorum._trio.addresses`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from ipaddress import ip_address
+
+from attrs import define, field
+
+from quorum.net.wire import Announcement
+from quorumkit._addresses import WILDCARDS, Address, is_ip_address, is_localhost
+
+CONFIRMED_MAX = 16
+"""Addresses that a server remembers to have been reached at. The oldest one is forgotten."""
+
+
+def candidates(announced: Announcement, stored: Address | None, seen_at: str) -> list[Address]:
+    """Return the addresses that a server may have, the best one first.
+
+    The stored address comes before `listen`, because `add_member` may have named a proxy. A server
+    that listens on all addresses is looked for on the host `seen_at`, the other end of its
+    connection.
+    """
+    listen = announced.listen
+    if listen is not None and listen[0] in WILDCARDS:
+        listen = (seen_at, listen[1]) if seen_at else None
+    addresses = dict.fromkeys((announced.given, stored, listen))
+    return [one for one in addresses if one and one[0] not in WILDCARDS and one[1]]
+
+
+@define
+class OwnAddress:
+    """A server's configured addresses, and those at which probes have reached it."""
+
+    given: Address | None
+    """Its own entry in the setting `members`."""
+    listen: Address | None = None
+    _confirmed: deque[Address] = field(factory=lambda: deque(maxlen=CONFIRMED_MAX))
+
+    def confirm(self, address: Address) -> None:
+        """Note that a probe has reached this server at an address."""
+        if address not in self._confirmed:
+            self._confirmed.append(address)
+
+    def choose(self, stored: Address | None) -> Address | None:
+        """Return the address that the cluster should store; None if there is no evidence yet."""
+        listens_everywhere = self.listen is not None and self.listen[0] in WILDCARDS
+        known = list(reversed(self._confirmed))
+        if self.given and self.given == self.listen and not listens_everywhere:
+            known.append(self.given)  # this needs no probe
+        if listens_everywhere and stored and not (is_ip_address(stored[0]) or is_local(stored)):
+            known.append(stored)  # DNS may be late, and a name outlasts the IP address of today
+        return min(
+            known, key=lambda one: (is_local(one), one != self.given, one != stored), default=None
+        )
+
+
+def is_local(address: Address) -> bool:
+    """Return whether only servers on the same machine can use this address."""
+    host, _ = address
+    return ip_address(host).is_loopback if is_ip_address(host) else is_localhost(host)

@@ -1,0 +1,133 @@
+"""The calls and probes by which servers find their addresses; see `quorum.net._addresses`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from random import Random
+
+import trio
+
+from quorum._core.messages import Index, Members, NodeId, ServerId
+from quorum.errors import ProtocolError
+from quorum.net._addresses import OwnAddress, candidates
+from quorum.net._connection import HANDSHAKE_TIMEOUT, Stream, read_bodies
+from quorum.net._framing import FrameReader, frame
+from quorum.net._peer import Peer, Process
+from quorum.net.wire import Announcement
+from quorumkit._addresses import Address, format_address, parse_address
+from quorumkit._backoff import pauses
+from quorumkit._streams import raw_stream
+
+PROBE_PAUSE_MIN, PROBE_PAUSE_MAX = 0.5, 60.0
+"""Seconds between two probes of a peer that does not answer at the best of its addresses."""
+
+
+class Announcer:
+    """The part of `TcpLinks` that makes this server known, and probes its peers."""
+
+    def __init__(
+        self,
+        id: NodeId,
+        given: Address | None,
+        peers: Mapping[NodeId, Peer],
+        *,
+        dial: Callable[[Peer], None],
+        open_probe: Callable[[NodeId, ServerId, Address], Awaitable[Stream]],
+        random: Random,
+    ) -> None:
+        self.own = OwnAddress(given)
+        self.has_fixed_port = False
+        self._id, self._peers, self._random = id, peers, random
+        self._dial, self._open_probe = dial, open_probe
+        self._members, self._members_index = Members(), 0
+        self._has_probed_itself = False
+
+    @property
+    def announcement(self) -> Announcement:
+        """The addresses that this server sends in each handshake."""
+        return Announcement(self.own.given, self.own.listen, self._members_index)
+
+    def follow(self, members: Members, index: Index) -> None:
+        """Note the server's current configuration, and its index."""
+        self._members, self._members_index = members, index
+        server_ids = dict(members.server_ids)
+        for name, peer in self._peers.items():
+            peer.follow(server_ids.get(name, ""), index)
+
+    def call_members(self) -> None:
+        """Dial each member that is not connected, because it may not know where this server is."""
+        for name in self._members.everyone or self._peers:
+            if (peer := self._peers.get(name)) and not peer.connections:
+                peer.is_wanted = True
+                self._dial(peer)
+
+    def unconnected_voters(self) -> list[NodeId]:
+        """Return the voters that `call_members` does not reach; none if it is not in use."""
+        voters = self._members.voters if self._members.addresses else ()
+        return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
+
+    def probe_members(self, nursery: trio.Nursery) -> None:
+        """Begin to probe each member that has announced another address than the stored one."""
+        for name in self._members.everyone:
+            peer = self._peers.get(name)
+            if peer and (process := peer.process) and process.probed != peer.candidates(process):
+                process.probed = peer.candidates(process)
+                if process.probed != [peer.address]:
+                    nursery.start_soon(self._keep_probing, peer, process)
+
+    def probe_itself(self, nursery: trio.Nursery, server_id: ServerId) -> None:
+        """Probe the only member once, unless its port is another one at each start."""
+        if self.has_fixed_port and not self._has_probed_itself:
+            self._has_probed_itself, stored = True, self._stored_address()
+            addresses = candidates(self.announcement, stored, seen_at="")
+            if addresses != [stored]:
+                nursery.start_soon(self._probe, self._id, server_id, addresses)
+
+    def new_own_address(self) -> str | None:
+        """Return this server's address (`host:port`) if the configuration has another one."""
+        stored = self._stored_address()
+        chosen = self.own.choose(stored)
+        return format_address(chosen) if chosen and chosen != stored else None
+
+    async def address_towards(self, name: NodeId, address: Address) -> Address:
+        """Return the address at which a peer probably reaches this server, which is no member yet.
+
+        Raise `DialError` unless that peer accepts this server, as one of another cluster would not.
+        """
+        async with await self._open_probe(name, "", address) as stream:
+            raw = raw_stream(stream)
+            return candidates(self.announcement, None, seen_at=raw.socket.getsockname()[0])[0]
+
+    def _stored_address(self) -> Address | None:
+        with suppress(KeyError, ValueError):
+            return parse_address(dict(self._members.addresses)[self._id])
+        return None
+
+    async def _keep_probing(self, peer: Peer, process: Process) -> None:
+        """Probe until the peer answers at its best address, where a proxy may start late."""
+        addresses = process.probed
+        to_try = best = addresses[:1]  # one failure is no reason to give that address up
+        for pause in pauses(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX, self._random):
+            is_current = process in peer.processes.values() and process.probed is addresses
+            if not is_current or await self._probe(peer.name, process.server_id, to_try) in best:
+                return
+            to_try = addresses
+            await trio.sleep(pause)
+
+    async def _probe(
+        self, name: NodeId, server_id: ServerId, addresses: Sequence[Address]
+    ) -> Address | None:
+        """Tell a server the first address at which it answers, and return that address."""
+        for address in addresses:
+            with suppress(OSError, trio.BrokenResourceError):
+                async with await self._open_probe(name, server_id, address) as stream:
+                    await stream.send_all(frame(format_address(address).encode()))
+                return address
+        return None
+
+    async def answer_probe(self, stream: Stream, reader: FrameReader) -> None:
+        """Note the address that a caller has dialled. It hangs up if it wanted another server."""
+        with trio.move_on_after(HANDSHAKE_TIMEOUT), suppress(ProtocolError, OSError, ValueError):
+            bodies = await read_bodies(stream, reader)
+            self.own.confirm(parse_address(bodies[0].decode()))

@@ -1,0 +1,186 @@
+"""Connections between a server and clients that are not cluster members.
+
+    client:  PREFIX · MAGIC, then TLS if it is configured, then frames in both directions
+
+Clients use the port of the servers, and the first byte tells them apart. They have their own limit,
+so they cannot crowd out servers. `quorum._remote` defines the frames.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from logging import DEBUG, WARNING
+from math import inf
+from operator import attrgetter
+from typing import Any, TypeAlias
+
+import trio
+
+from quorum._log import log_event
+from quorum.errors import ProtocolError, QuorumError
+from quorum.net._connection import (
+    CHECK_SECONDS,
+    HANDSHAKE_TIMEOUT,
+    NO_TLS_HERE,
+    Connection,
+    Stream,
+    read_magic,
+)
+from quorum.net._framing import MAGIC, PREFIX, FrameReader
+from quorum.net._tls import BaseTls, Tls
+from quorumkit._certificates import begins_with_tls, certificate_names
+from quorumkit._handshakes import Handshakes
+from quorumkit._listeners import peer_host
+from quorumkit._nursery import background_tasks
+from quorumkit._outage import Outage
+from quorumkit._system import allow_open_files
+
+CLIENTS_MAX = 2048
+"""Connections of clients to one server, after their handshakes; more are closed."""
+
+RESERVED_FILES = 512
+"""Clients leave this many of the process's open files, or else half of them, to the unfinished
+handshakes, the other servers and the application. So the journal can always open a file."""
+
+CLIENT_SILENT_CHECKS_MAX = 30
+"""A client may be silent for longer than a server, because its application may be computing."""
+
+CHECKS_AT_ONCE = 50
+"""Other tasks may run after so many connections have got their keepalives."""
+
+BODY_BYTES_MAX = 16 << 20
+"""The size limit of a request or a reply."""
+
+BUFFER_BYTES_MAX = 128 << 20
+"""The limit for the incomplete requests and unsent replies of all connections together.
+
+Above it, the connections with the largest buffers are closed, and their clients repeat their calls.
+"""
+
+Serve: TypeAlias = Callable[[Connection, tuple[str, ...] | None], Awaitable[None]]
+"""Serves one client. It gets the names in the client's certificate, and must check that one belongs
+to a member. It gets None if the client is already authorized."""
+
+
+class ClientPort:
+    """Picks the clients out of the connections that a server accepts."""
+
+    def __init__(self, server: str, tls: BaseTls | None) -> None:
+        self.serve: Serve | None = None
+        """None while the server accepts no clients."""
+        self._server, self._tls = server, tls
+        self.handshakes = Handshakes()
+        """Those of all callers at this port, including other servers."""
+        self._connections: set[Connection] = set()
+        self._unchecked: list[Connection] = []
+        self._check_duty, self._next_check = trio.Lock(), -inf
+        self._refusals = Outage()
+        self._growth = 0
+        """Bytes that were added to buffers since they were last measured."""
+
+    async def take(self, raw: trio.SocketStream) -> bool:
+        """Serve a client's connection to its end. Return False, and read nothing, for any other.
+
+        Raise `trio.TooSlowError` if the caller sends nothing.
+        """
+        if self.serve is None or not await self._is_client(raw):
+            return False
+        await self.serve_stream(raw)
+        return True
+
+    async def serve_stream(self, raw: Any, *, is_trusted: bool = False) -> None:
+        """Serve a client to its end. If it needs no TLS, `raw` may be any `trio.abc.Stream`."""
+        assert self.serve is not None
+        try:
+            async with raw:
+                await self._serve(raw, self.serve, None if is_trusted else self._tls)
+        except (QuorumError, trio.TooSlowError) as error:
+            self._log_refusal(str(error) or "its handshake timed out")
+        except (OSError, trio.BrokenResourceError):
+            pass  # clients may end at any time
+
+    async def _is_client(self, raw: trio.SocketStream) -> bool:
+        with self.handshakes.limited(peer_host(raw), HANDSHAKE_TIMEOUT):
+            return await raw.socket.recv(len(PREFIX), trio.socket.MSG_PEEK) == PREFIX
+
+    async def _serve(self, raw: trio.SocketStream, serve: Serve, tls: BaseTls | None) -> None:
+        stream: Stream = raw
+        names = None
+        with self.handshakes.limited(peer_host(raw), HANDSHAKE_TIMEOUT):
+            if not await raw.receive_some(len(PREFIX)):
+                return  # the client has given up, for example because another server was faster
+            if tls is None:
+                await read_magic(raw, len(MAGIC))
+                await _refuse_tls(raw)
+            else:
+                stream = await tls.accept_client(raw)
+                if isinstance(tls, Tls):
+                    present = certificate_names(stream)
+                    names = present if set(tls.clients).isdisjoint(present) else None
+        _make_room_for(len(self._connections) + 1)
+        async with background_tasks() as nursery:
+            reader = FrameReader(limit=BODY_BYTES_MAX)
+            connection = Connection(stream, reader, nursery, buffers_grew=self._limit_buffers)
+            self._connections.add(connection)
+            nursery.start_soon(self._check_connections)
+            try:
+                with connection.scope:
+                    await serve(connection, names)
+            finally:
+                self._connections.discard(connection)
+
+    async def _check_connections(self) -> None:
+        """Send keepalives, and hang up on silent clients.
+
+        Thousands of timers would be costly, so the oldest connection's task does this for all.
+        """
+        async with self._check_duty:
+            while True:
+                if not self._unchecked:
+                    await trio.sleep_until(self._next_check)
+                    self._next_check = trio.current_time() + CHECK_SECONDS
+                    self._unchecked = list(self._connections)
+                for connection in self._connections.intersection(self._unchecked[:CHECKS_AT_ONCE]):
+                    connection.check(CLIENT_SILENT_CHECKS_MAX)
+                del self._unchecked[:CHECKS_AT_ONCE]
+                await trio.lowlevel.checkpoint()
+
+    def _limit_buffers(self, growth: int) -> None:
+        """Close the connections with the largest buffers while all of them hold too much."""
+        self._growth += growth
+        if self._growth < BUFFER_BYTES_MAX // 64:
+            return
+        self._growth = 0
+        by_size = sorted(self._connections, key=attrgetter("buffered"))
+        total = sum(each.buffered for each in by_size)
+        while total > BUFFER_BYTES_MAX:
+            largest = by_size.pop()
+            total -= largest.buffered
+            self._connections.discard(largest)
+            largest.scope.cancel()
+            self._log_refusal(f"the buffers of all clients exceed {BUFFER_BYTES_MAX} bytes")
+
+    def _log_refusal(self, why: str) -> None:
+        """Warn of each reason only now and then, because a refused client keeps coming back."""
+        level = WARNING if self._refusals.failed(why, trio.current_time()) else DEBUG
+        text = "%(server)s closes the connection from a client: %(error)s"
+        log_event(level, "client_refused", text, server=self._server, error=why)
+
+
+def _make_room_for(clients: int) -> None:
+    """Raise the process's limit of open files for so many clients, or raise `ProtocolError`."""
+    if clients > CLIENTS_MAX:
+        raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")
+    needed = clients + min(clients, RESERVED_FILES)
+    if allow_open_files(needed) < needed:
+        raise ProtocolError(
+            f"{clients - 1} clients are connected, and more would use up the open files of this "
+            f"process: raise their hard limit to {CLIENTS_MAX + RESERVED_FILES} (`ulimit -Hn`)"
+        )
+
+
+async def _refuse_tls(raw: trio.abc.Stream) -> None:
+    """Raise `ProtocolError` if a client begins a TLS handshake."""
+    if isinstance(raw, trio.SocketStream) and await begins_with_tls(raw):
+        await raw.receive_some()  # closing with unread data would reset the connection
+        raise ProtocolError(NO_TLS_HERE)

@@ -1,0 +1,278 @@
+"""One TCP connection between two servers: the handshake, then frames in both directions.
+
+    dialler:  MAGIC · frame(Hello)               acceptor:  frame(Hello)
+    then frames each way, for the purpose that the dialler's Hello names.
+
+All but the magic may go through TLS (`quorum.net._tls`).
+
+**Sending** does not wait. The kernel takes what it can, and the rest goes into an outbox of limited
+size, which a task empties. When the outbox is full, its oldest frames are dropped; Raft sends again
+what was lost. A sender whose frames must not be lost calls `wait_room` first.
+
+**Keepalive.** If a proxy or a tunnel forgets a connection, both ends still consider it open, but no
+data arrives. So each end sends an empty frame when it has sent nothing else for a second, and
+closes a connection on which nothing has arrived for `SILENT_CHECKS_MAX` seconds.
+
+**Large messages.** A message of some MiB may take longer than an election timeout, and no heartbeat
+can overtake it. While only a part of it has arrived, the receiver answers `RECEIVING` from time to
+time, and both ends take the progress as a sign of life (`Receiver.part_received`).
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import NoReturn, TypeAlias
+
+import trio
+
+from quorum.errors import ProtocolError
+from quorum.net._framing import MAGIC, FrameReader, frame
+from quorum.net.wire import Hello, decode_hello, encode_hello
+from quorumkit._certificates import SECRET_HINT, TLS_HANDSHAKE
+from quorumkit._listeners import peer_host
+from quorumkit._streams import Bytes, TlsStream, encrypt_for, raw_stream, receive_next, send_now
+
+NO_TLS_HERE = "the caller uses TLS, this server does not: give it the secret, or certificates"
+
+HELLO_BYTES_MAX = 1024
+"""Size of the largest handshake that is read."""
+
+HANDSHAKE_TIMEOUT = 5.0
+"""The timeout for exchanging both `Hello` frames, in seconds."""
+
+OUTBOX_BYTES_MAX = 32 << 20
+"""Bytes that wait for one peer to read, before the oldest frames are dropped."""
+
+CHECK_SECONDS = 1.0
+"""Seconds between two calls of `Connection.check`."""
+
+SILENT_CHECKS_MAX = 3
+"""A connection is broken after this many consecutive checks without received data. Counting checks
+instead of seconds lets a suspended process read its pending data first."""
+
+KEEPALIVE = frame(b"")
+"""An empty frame, which readers skip."""
+
+RECEIVING = b"\x00\x43"
+"""The body that answers a part of a large message. No message is that short."""
+
+_RECEIVING_FRAME = frame(RECEIVING)
+_CUT = "the connection was closed too early: the other end's log may say why"
+
+Stream: TypeAlias = trio.SocketStream | TlsStream
+
+
+class Connection:
+    """A connection after its handshake; its sending task runs in the nursery.
+
+    `part_received` is called while a large message is on its way in either direction, at most once
+    in `notice_seconds`. `buffers_grew` is called with the bytes that `buffered` has gained.
+    """
+
+    def __init__(
+        self,
+        stream: Stream,
+        reader: FrameReader,
+        nursery: trio.Nursery,
+        *,
+        part_received: Callable[[], None] = lambda: None,
+        notice_seconds: float = 0.05,
+        buffers_grew: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        self.scope = trio.CancelScope()
+        """Run the connection's reader in this scope. `check` cancels it if the peer is silent."""
+        self._stream = stream
+        self._reader = reader
+        self._nursery = nursery
+        self._part_received = part_received
+        self._notice_seconds = notice_seconds
+        self._next_notice = 0.0
+        self._buffers_grew = buffers_grew
+        self._draining = False
+        self._outbox: deque[bytes] = deque()
+        self._outbox_bytes = 0
+        self._draining_bytes = 0
+        self._senders = trio.lowlevel.ParkingLot()
+        self._has_sent = self._has_received = True  # since the last check
+        self._silent_checks = 0
+
+    @property
+    def buffered(self) -> int:
+        """The bytes of an incomplete incoming frame, and of the frames that wait to be sent."""
+        return self._reader.buffered + self._outbox_bytes + self._draining_bytes
+
+    @property
+    def peer_host(self) -> str:
+        """The IP address of the other end."""
+        return peer_host(self._stream)
+
+    def send(self, frames: Sequence[bytes]) -> None:
+        """Send frames now, as far as the kernel takes them, and the rest as soon as it does."""
+        self._has_sent = True
+        if self._draining:
+            self._outbox.extend(frames)
+            size = sum(map(len, frames))
+            self._outbox_bytes += size
+            while self._outbox_bytes > OUTBOX_BYTES_MAX:
+                self._outbox_bytes -= len(self._outbox.popleft())
+            self._buffers_grew(size)
+            return
+        data = frames[0] if len(frames) == 1 else b"".join(frames)
+        if rest := send_now(self._stream, data):
+            self._draining, self._draining_bytes = True, len(data)
+            self._buffers_grew(len(data))
+            self._nursery.start_soon(self._drain, rest)
+
+    async def wait_room(self, size: int) -> None:
+        """Wait until `send` can take this many bytes without dropping any. Not a checkpoint."""
+        while self._outbox and self._outbox_bytes + size > OUTBOX_BYTES_MAX:
+            await self._senders.park()
+
+    async def receive(self) -> list[bytes]:
+        """Return the bodies of the frames that one read completed; none at the end of the stream.
+
+        Raise `OSError` or `ProtocolError` when the stream breaks or ends within a frame.
+        """
+        while True:
+            data = await _receive_some(self._stream)
+            if not data:
+                if self._reader.buffered:
+                    raise ProtocolError("the connection was closed within a frame")
+                return []
+            self._has_received = True
+            bodies = self._reader.feed(data)
+            if not bodies:
+                if self._reader.buffered:
+                    self._buffers_grew(len(data))
+                    self._acknowledge_part()
+                continue
+            if RECEIVING in bodies:
+                self._part_received()
+                bodies = [body for body in bodies if body != RECEIVING]
+            if bodies:
+                return bodies
+
+    def check(self, silent_checks_max: int = SILENT_CHECKS_MAX) -> None:
+        """Send a keepalive if nothing else was sent since the last check, and look for silence."""
+        if not self._has_sent:
+            self.send((KEEPALIVE,))
+        self._silent_checks = 0 if self._has_received else self._silent_checks + 1
+        self._has_sent = self._has_received = False
+        if self._silent_checks == silent_checks_max:
+            self.scope.cancel()
+
+    def _acknowledge_part(self) -> None:
+        """Tell both ends that a message larger than one read is arriving."""
+        now = trio.current_time()
+        if now >= self._next_notice:
+            self._next_notice = now + self._notice_seconds
+            self.send((_RECEIVING_FRAME,))
+            self._part_received()
+
+    async def _drain(self, data: Bytes) -> None:
+        """Send the rest that `send_now` has left, and then the outbox until it is empty."""
+        try:
+            while data:
+                await raw_stream(self._stream).send_all(data)
+                data = encrypt_for(self._stream, b"".join(self._outbox))
+                self._draining_bytes = len(data)
+                self._clear_outbox()
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            pass  # the connection is broken: `receive` will raise
+        finally:
+            self._clear_outbox()
+        self._draining, self._draining_bytes = False, 0
+
+    def _clear_outbox(self) -> None:
+        self._outbox.clear()
+        self._outbox_bytes = 0
+        if self._senders:
+            self._senders.unpark_all()
+
+
+async def greet(
+    stream: Stream, ours: Hello, *, limit: int, magic: bytes = MAGIC
+) -> tuple[Hello, FrameReader]:
+    """Do the dialler's side of the handshake. `limit` applies to the frames that follow.
+
+    `magic` is empty where it was sent before. Raise `WrongCluster` if the other end belongs to
+    another cluster.
+    """
+    if isinstance(stream, trio.SocketStream):
+        tune(stream)
+    await stream.send_all(magic + frame(encode_hello(ours)))
+    reader = FrameReader(limit=HELLO_BYTES_MAX)
+    bodies: list[bytes] = []
+    while not bodies:  # read only the Hello, because messages may follow immediately
+        if not (data := await _receive_some(stream, reader.missing)):
+            raise ProtocolError(f"{_CUT}; if this lasts, {SECRET_HINT}")
+        bodies = reader.feed(data)
+    return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
+
+
+async def welcome(
+    stream: Stream, ours: Hello, *, limit: int, check: Callable[[Hello], None] | None = None
+) -> tuple[Hello, FrameReader]:
+    """Do the acceptor's side of the handshake.
+
+    With TLS, the magic was already read.
+
+    A peer of another cluster gets our Hello too, so that both ends can log the mismatch. A peer
+    for which `check` raises gets no reply.
+    """
+    start = b""
+    if isinstance(stream, trio.SocketStream):
+        tune(stream)
+        start = await read_magic(stream, HELLO_BYTES_MAX) or await _receive_some(stream)
+        if start.startswith(TLS_HANDSHAKE):
+            raise ProtocolError(NO_TLS_HERE)
+    reader = FrameReader(limit=HELLO_BYTES_MAX)
+    bodies = reader.feed(start) or await read_bodies(stream, reader)
+    if check is not None:
+        check(decode_hello(bodies[0], ours=ours))
+    await stream.send_all(frame(encode_hello(ours)))
+    if len(bodies) > 1 or reader.buffered:
+        raise ProtocolError("the caller did not wait for an answer")
+    return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
+
+
+async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
+    """Read at most `limit` bytes, check the magic, and return the bytes after it."""
+    start = b""
+    while len(start) < len(MAGIC):
+        data = await stream.receive_some(limit - len(start))
+        start += data
+        if not data or not start.startswith(MAGIC[: len(start)]):
+            raise ProtocolError("the caller does not speak our protocol")
+    return start[len(MAGIC) :]
+
+
+async def read_bodies(stream: trio.abc.Stream, reader: FrameReader) -> list[bytes]:
+    """Return at least one frame body; raise ProtocolError at the end of the stream."""
+    while True:
+        bodies = reader.feed(await _receive_some(stream) or _cut())
+        if bodies:
+            return bodies
+
+
+def _cut() -> NoReturn:
+    raise ProtocolError(_CUT)
+
+
+async def _receive_some(stream: trio.abc.Stream, most: int | None = None) -> bytes:
+    """Read from a plain or TLS stream; raise ConnectionError if it is broken."""
+    try:
+        return bytes(await (receive_next(stream) if most is None else stream.receive_some(most)))
+    except trio.BrokenResourceError as error:
+        cause = error.__cause__
+        if isinstance(cause, ssl.SSLError):
+            raise ConnectionError(f"TLS broke: {cause.reason}") from error
+        raise ConnectionError("the connection broke: the other end's log may say why") from error
+
+
+def tune(stream: trio.SocketStream) -> None:
+    """Disable Nagle's algorithm, so that small frames are sent immediately."""
+    stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

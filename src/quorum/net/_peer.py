@@ -1,0 +1,175 @@
+"""The connection state of a peer: its address, open connections and queued frames."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+
+import trio
+from attrs import define, field
+
+from quorum._core.effects import Send
+from quorum._core.messages import Identity, Index, NodeId, ServerId
+from quorum.errors import ProtocolError
+from quorum.net._addresses import candidates
+from quorum.net._connection import Connection
+from quorum.net._framing import frame
+from quorum.net.wire import Announcement, encode
+from quorumkit._addresses import Address
+from quorumkit._dialler import Dialler
+from quorumkit._outage import Outage
+
+WAITING_BYTES_MAX = 1 << 20
+"""Bytes kept for a peer while there is no connection. The oldest frames are dropped; the newest one
+is kept whatever its size."""
+
+CHECKS_MAX = 10
+"""Attempts to find out whether a peer has stopped. While a process ends, its port may still accept
+connections."""
+
+
+@define(eq=False)
+class Process:
+    """The server at the other end of one connection, as its handshake describes it."""
+
+    server_id: ServerId
+    announced: Announcement
+    host: str = ""
+    """The IP address of that end; empty if it is not known."""
+    probed: list[Address] = field(factory=list)
+    """The addresses at which it is being looked for, or was last."""
+
+
+@define(eq=False)
+class Peer:
+    """Another server of the cluster."""
+
+    name: NodeId
+    dialler: Dialler
+    address: Address | None = None
+    """The address that the cluster has stored, or that `Link.learn` was told."""
+    given: Address | None = None
+    """Its entry in the setting `members`, which is tried second."""
+    connections: list[Connection] = field(factory=list)
+    """Open connections, the one in use last. There are two when both servers dialled at once."""
+    processes: dict[Connection, Process] = field(factory=dict)
+    """Who is at the other end of each connection, in the order in which they were opened."""
+    is_wanted: bool = False
+    """True if it is to be dialled once, although there is nothing to send."""
+    dialling: bool = False
+    """True while a task connects to this peer, or uses the connection that it made."""
+    checks: int = 0
+    """Attempts left to find out whether the peer's process has stopped."""
+    outage: Outage = field(factory=Outage)
+    receipt_wait: trio.CancelScope | None = None
+    """Cancels the wait for the receipt of the newest snapshot, when a connection falls silent.
+
+    A peer that has lost power closes no connection. Without this, the transfer would take minutes
+    to time out, and the next one could not begin.
+    """
+    waiting: deque[bytes] = field(factory=deque)
+    """Frames to be sent when there is a connection."""
+    _waiting_bytes: int = 0
+    _member_id: ServerId = ""
+    _members_index: Index = 0
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The addresses to dial, in order."""
+        return [one for one in dict.fromkeys((self.address, self.given)) if one]
+
+    @property
+    def process(self) -> Process | None:
+        """The server that gets the messages; None without a connection."""
+        return self.processes[self.connections[-1]] if self.connections else None
+
+    def candidates(self, process: Process) -> list[Address]:
+        """Return the addresses that a connected server may have, the best one first."""
+        return candidates(process.announced, self.address, process.host)
+
+    def follow(self, member_id: ServerId, members_index: Index) -> None:
+        """Note which data directory the configuration at this index names for the peer, if any."""
+        self._member_id, self._members_index = member_id, members_index
+        self._sort_connections()
+
+    def _sort_connections(self) -> None:
+        """Prefer the member to a replaced server that still runs, and then the newest connection.
+
+        The member has the data directory that the configuration names. A learner has none there,
+        so it is known by its address. If a server knows a newer configuration, ours proves nothing.
+        """
+
+        def rank(connection: Connection) -> tuple[Index, bool]:
+            process = self.processes[connection]
+            if self._member_id:
+                is_member = process.server_id == self._member_id
+            else:
+                is_member = self.address in candidates(process.announced, None, process.host)
+            return max(process.announced.members_index, self._members_index), is_member
+
+        self.connections = sorted(self.processes, key=rank)
+
+    def send(self, frames: Sequence[bytes]) -> bool:
+        """Send frames on the best connection; without one keep them, and return False.
+
+        After a crash of the peer the newest connection is the one that works. When it ends, the one
+        before it is used again.
+        """
+        if self.connections:
+            self.connections[-1].send(frames)
+            return True
+        self.waiting.extend(frames)
+        self._waiting_bytes += sum(map(len, frames))
+        while self._waiting_bytes > WAITING_BYTES_MAX and len(self.waiting) > 1:
+            self._waiting_bytes -= len(self.waiting.popleft())
+        return False
+
+    def check_caller(self, caller: Identity) -> None:
+        """Raise `ProtocolError` if an empty server calls under the name of one that is connected.
+
+        Otherwise a server that was given the wrong name would cut off the real one. A real
+        replacement is accepted once the connections of its predecessor have ended. A caller that
+        already belongs to the cluster is always accepted, so that an empty server cannot lock it
+        out.
+        """
+        if self.process and not caller.cluster_id and caller.server_id != self.process.server_id:
+            raise ProtocolError(
+                f"a server {self.name} with another data directory is still connected: give each "
+                f"server a unique name, or stop one of the two"
+            )
+
+    def opened(self, connection: Connection, process: Process) -> None:
+        """Use a new connection, first for the frames that wait."""
+        self.processes[connection] = process
+        self._sort_connections()
+        if self.waiting:
+            connection.send(tuple(self.waiting))
+            self.forget_waiting()
+
+    def closed(self, connection: Connection, *, lasted: bool) -> None:
+        """Stop using a connection. If it had `lasted`, the peer's process may have stopped."""
+        self.connections.remove(connection)
+        del self.processes[connection]
+        if lasted:
+            self.checks = CHECKS_MAX
+            self.dialler.reset_backoff()
+
+    def forget_waiting(self) -> None:
+        """Drop the frames that wait."""
+        self.waiting.clear()
+        self._waiting_bytes = 0
+
+
+def frames_by_peer(sends: Sequence[Send]) -> Iterable[tuple[NodeId, Sequence[bytes]]]:
+    """Encode messages, and group their frames by recipient, in order."""
+    if len(sends) == 1:
+        return ((sends[0].to, (frame(encode(sends[0].message)),)),)
+    frames: dict[NodeId, list[bytes]] = {}
+    message, encoded = None, b""
+    for send in sends:
+        # A message to several peers is one object, so encode it only once.
+        if send.message is not message:
+            message = send.message
+            encoded = frame(encode(message))
+        frames.setdefault(send.to, []).append(encoded)
+    return frames.items()

@@ -1,0 +1,619 @@
+"""Servers connected by TCP: each dials the others when it has something to send to them.
+
+Both ends of a connection send on it, so a server can answer one whose address it does not know
+yet. When two servers dial each other at the same moment there are two connections, and each end
+sends on the one that it has seen last; when that ends, it goes back to the other. Connections that
+carry no data any more are noticed and replaced (`quorum.net._connection`). How a server that has
+moved is found is explained in `quorum.net._addresses`.
+
+With a secret or `tls`, strangers are refused (see `quorum.net._tls`). Otherwise every program that
+reaches the port and names the cluster is accepted, so protect the port.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from logging import DEBUG, INFO, WARNING
+from math import inf
+from pathlib import Path
+from random import Random
+from time import monotonic
+from typing import Any
+
+import trio
+
+from quorum._config import Config
+from quorum._core.effects import Send
+from quorum._core.messages import (
+    ANONYMOUS,
+    ClusterId,
+    Identity,
+    InstallSnapshot,
+    NodeId,
+    ServerId,
+)
+from quorum._log import log_event
+from quorum.errors import ConfigError, ProtocolError, QuorumError, WrongCluster
+from quorum.net import _snapshot_transfer as transfer
+from quorum.net._announcer import Announcer
+from quorum.net._client_port import ClientPort
+from quorum.net._connection import (
+    CHECK_SECONDS,
+    HANDSHAKE_TIMEOUT,
+    SILENT_CHECKS_MAX,
+    Connection,
+    Stream,
+    greet,
+    welcome,
+)
+from quorum.net._framing import FRAME_BYTES_MAX, MAGIC, FrameReader
+from quorum.net._identities import OwnIdentity, Sender
+from quorum.net._link import FindsCluster, Receiver
+from quorum.net._peer import Peer, Process, frames_by_peer
+from quorum.net._tls import Tls, choose_tls, expiry_of
+from quorum.net.wire import Hello, Purpose, frame_bytes_max
+from quorum.storage import StoredSnapshot
+from quorumkit._addresses import WILDCARDS, Address, check_address, format_address, parse_address
+from quorumkit._certificates import certificate_names, uses_secret
+from quorumkit._dialler import DialError, Dialler, on_trio
+from quorumkit._listeners import open_tcp_listeners, peer_host
+from quorumkit._outage import Outage
+from quorumkit._streams import TlsStream
+
+__all__ = ["MAGIC", "TcpLinks"]
+
+CONNECTIONS_MAX = 128
+"""Accepted connections of servers, after their handshakes; more are closed."""
+
+SNAPSHOTS_MAX = 2
+"""Snapshots received at a time; more are refused, and tried again by their senders."""
+
+PARTIAL_SECONDS_MAX = 600.0
+"""Seconds for which the beginning of an interrupted snapshot is kept."""
+
+REFUSED_BACKOFF_MAX = 0.25
+"""The longest pause between attempts while a peer's port is closed. Such attempts are cheap, and a
+peer that returns with an empty disk must hear from its cluster before it bootstraps another one."""
+
+LASTING_SECONDS = 1.0
+"""A connection that lasted this long was healthy. If it ends, the peer may have stopped."""
+
+SEARCH_SECONDS = 10.0
+"""How long an unreachable peer delays a bootstrap, for example while the network or the name
+service starts.
+
+A peer that is reached, but does not answer, delays it for ever.
+"""
+
+CHECK_PAUSE = 0.005
+"""Seconds between attempts to find out whether a peer's process has stopped."""
+
+_NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses of the members"
+
+
+class TcpLinks(FindsCluster):
+    """One server's TCP connections; hand it to `open_server`.
+
+    Args:
+        id: the server's name.
+        cluster: the cluster's name; servers of other clusters are refused.
+        listen: host and port on which to listen; port 0 is any free one (see `address`).
+        listener: used instead of `listen`. Its streams still begin with `MAGIC`, so look at their
+            first bytes with `MSG_PEEK`.
+        addresses: where to look for the servers (`host:port`) if the cluster has stored no address
+            (`Members.addresses`), or they do not answer there. This server announces its own entry.
+        config: the same as the server's.
+        tls: with it both ends of each connection prove their names, and the traffic is encrypted.
+            Either all servers use it, or none.
+        secret, secret_file: used instead of `tls`; as for `serve`, with the same variables.
+        snapshot_rate: bytes per second at which each snapshot is sent; None: no limit. If it is too
+            low, the log grows faster than a follower catches up.
+        bootstrap_wait: seconds for which a server with an empty disk that is the only founding
+            member waits for calls of its former cluster. None: two election timeouts and half a
+            second, or no time on port 0, which no other server can know.
+        await_founders: a server with an empty disk bootstraps only after all founding members have
+            answered. Otherwise a majority with empty disks does, even while a cluster's last
+            survivor is down.
+        random: varies the pauses between attempts to connect.
+
+    Raises:
+        ConfigError: an address, the rate or the sizes cannot be used.
+
+    """
+
+    def __init__(
+        self,
+        id: NodeId,
+        cluster: str,
+        *,
+        listen: tuple[str, int] | None = None,
+        listener: trio.abc.Listener[trio.SocketStream] | None = None,
+        addresses: Mapping[NodeId, str] | None = None,
+        config: Config = Config(),  # noqa: B008 - a frozen value
+        tls: Tls | None = None,
+        secret: str | None = None,
+        secret_file: str | Path | None = None,
+        snapshot_rate: float | None = None,
+        bootstrap_wait: float | None = None,
+        await_founders: bool = False,
+        random: Random | None = None,
+    ) -> None:
+        if (listen is None) == (listener is None):
+            raise ConfigError("TcpLinks needs either `listen` or a `listener`")
+        if isinstance(listen, str):
+            raise ConfigError(f"listen={listen!r} must be a host and a port: ('10.0.0.1', 7000)")
+        _check_limits(config, snapshot_rate, bootstrap_wait)
+        try:
+            if listen is not None:
+                check_address(*listen)
+            given = {name: parse_address(text) for name, text in (addresses or {}).items()}
+        except ValueError as error:
+            raise ConfigError(f"TcpLinks of {id}: {error}") from error
+        self.id = id
+        self.cluster = cluster
+        self.tls = choose_tls(tls, secret, secret_file)
+        self.clients = ClientPort(id, self.tls)
+        self.certificate_expiry = expiry_of(id, tls) if isinstance(tls, Tls) else None
+        self._listen = listen
+        self._listener = listener
+        self._random = random or Random()
+        self._heartbeat = config.heartbeat
+        if bootstrap_wait is None:
+            has_new_port = listen is not None and listen[1] == 0
+            usual = 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
+            bootstrap_wait = 0.0 if has_new_port else usual
+        self._bootstrap_wait, self._await_founders = bootstrap_wait, await_founders
+        self._peers: dict[NodeId, Peer] = {}
+        self.announcer = Announcer(
+            id,
+            given.pop(id, None),
+            self._peers,
+            dial=self._dial_if_needed,
+            open_probe=self._open_probe,
+            random=self._random,
+        )
+        for name, address in given.items():
+            self.look_for(name, address)
+        self._unknown: set[NodeId] = set()
+        """Names without an address that the log has mentioned."""
+        self._receiver: Receiver | None = None
+        self._nursery: trio.Nursery | None = None
+        self._address: str | None = None
+        self.accepts_cluster: Callable[[ClusterId], bool] = lambda _cluster_id: True
+        """Decides whether a peer's cluster ID is accepted, if it is not this server's own.
+
+        Set it if your program learns the ID elsewhere, as by gossip, while the log is still empty.
+        """
+        self._own = OwnIdentity(ANONYMOUS)
+        self._accepted = trio.CapacityLimiter(CONNECTIONS_MAX)
+        self._refusals = Outage()
+        self._snapshots = 0
+        self._snapshot_rate = snapshot_rate
+        self._resume_cache = transfer.ResumeCache()
+
+    @property
+    def address(self) -> str:
+        """The listening address (`host:port`) of a running server; only with `listen`."""
+        if self._address is None:
+            raise RuntimeError("the address is known while the server runs, and with `listen` only")
+        return self._address
+
+    @property
+    def peer_addresses(self) -> dict[NodeId, str]:
+        """The known addresses (`host:port`) of other servers."""
+        peers = self._peers.items()
+        return {name: format_address(peer.addresses[0]) for name, peer in peers if peer.addresses}
+
+    def learn(self, peer: NodeId, address: str) -> None:
+        """See `Link.learn`. `0.0.0.0` and `::` do not replace a known host."""
+        known = self._peer(peer)
+        try:
+            host, port = parse_address(address)
+            if host in WILDCARDS and known.addresses and known.addresses[0][1] == port:
+                return
+            known.address = host, port
+        except ValueError as error:
+            # The address comes from the log, so an invalid one must not stop the server.
+            known.address = None
+            self._log_unreachable(known, f"its address is invalid: {error}")
+
+    def look_for(self, peer: NodeId, address: Address) -> None:
+        """Use an address as if it were among the `addresses` of the constructor."""
+        if peer != self.id:
+            self._peer(peer).given = address
+
+    def _peer(self, name: NodeId) -> Peer:
+        if name not in self._peers:
+            self._peers[name] = self._new_peer(name)
+        return self._peers[name]
+
+    def _new_peer(self, name: NodeId) -> Peer:
+        dialler = Dialler((), seconds=HANDSHAKE_TIMEOUT, faults=(QuorumError,), random=self._random)
+        return Peer(name, dialler)
+
+    async def run(
+        self,
+        receiver: Receiver,
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """See `Link.run`."""
+        self._receiver, self._own = receiver, OwnIdentity(receiver.identity)
+        listeners = await self._open_listeners()
+        try:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                nursery.start_soon(self._check_connections)
+                task_status.started()
+                await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
+        finally:
+            self._nursery = self._receiver = self._address = None
+            self._resume_cache.clear()
+            for peer in self._peers.values():
+                peer.dialling = False
+
+    def send(self, sends: Sequence[Send]) -> None:
+        """See `Link.send`."""
+        if self._receiver is not None and self._receiver.identity is not self._own.identity:
+            self._own.announce(self._hello(), self._peers.values())
+        for name, frames in frames_by_peer(sends):
+            peer = self._peers.get(name)
+            if peer is None:
+                self._log_unknown(name)
+            elif not peer.send(frames):
+                self._dial_if_needed(peer)
+
+    async def send_snapshot(
+        self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot
+    ) -> None:
+        """See `Link.send_snapshot`."""
+        peer = self._peers.get(to) or self._new_peer(to)
+        addresses, server_id = peer.addresses, ""
+        if process := peer.process:  # it cannot store a new address before it has the snapshot
+            addresses, server_id = addresses + peer.candidates(process), process.server_id
+        stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT, addresses, server_id)
+        try:
+            rate, wait = self._snapshot_rate, trio.CancelScope()
+            peer.receipt_wait = wait
+            await transfer.send(stream, reader, message, snapshot, rate=rate, receipt_wait=wait)
+        except trio.BrokenResourceError as error:
+            raise ConnectionError("the connection broke") from error
+        finally:
+            await trio.aclose_forcefully(stream)
+
+    # Before a bootstrap.
+
+    async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
+        """See `FindsCluster`: give unknown peers time to call, and ask all known addresses.
+
+        With `await_founders`, a founding member is asked until it answers, also if its address is
+        not known yet; without, it is asked once. Any other peer counts as down at once only if its
+        port is closed; see `SEARCH_SECONDS`.
+        """
+        found: tuple[NodeId, ClusterId] | None = None
+
+        async def ask(name: NodeId) -> None:
+            nonlocal found
+            if cluster_id := await self._ask_cluster_id(name, is_founder=name in founders):
+                found = name, cluster_id
+                nursery.cancel_scope.cancel()
+
+        await trio.sleep(self._bootstrap_wait if len(founders) == 1 else 0)
+        async with trio.open_nursery() as nursery:
+            awaited = founders if self._await_founders else ()
+            for name in sorted({*self.peer_addresses, *awaited} - {self.id}):
+                nursery.start_soon(ask, name)
+        return found
+
+    async def _ask_cluster_id(self, name: NodeId, *, is_founder: bool) -> ClusterId:
+        """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
+        deadline = trio.current_time() + SEARCH_SECONDS
+        while not self._hello().identity.cluster_id:
+            peer, began = self._peer(name), trio.current_time()
+            try:
+                stream, hello, _ = await self._connect(peer, Purpose.MESSAGES, peer.addresses)
+            except DialError as error:
+                now = trio.current_time()
+                # The peer, or the name service, has not answered at all.
+                is_silent = now >= began + HANDSHAKE_TIMEOUT
+                may_live = is_silent or (now < deadline and not error.refused)
+                if not (self._await_founders if is_founder else may_live):
+                    break
+                why = "it may belong to a living cluster, so this server does not bootstrap yet"
+                self._log_unreachable(peer, f"{error}; {why}")
+                await trio.sleep(REFUSED_BACKOFF_MAX)
+            else:
+                await trio.aclose_forcefully(stream)
+                return hello.identity.cluster_id
+        return ""
+
+    # Accepting.
+
+    async def _open_listeners(self) -> list[Any]:
+        if self._listener is not None:
+            return [self._listener]
+        assert self._listen is not None
+        host, port = self._listen
+        try:
+            listeners = await open_tcp_listeners(self._listen)
+        except OSError as error:
+            why = f"cannot listen on {host}:{port}: {error.strerror}"
+            raise OSError(error.errno, why) from error
+        port = listeners[0].socket.getsockname()[1]
+        self._address = format_address((host, port))
+        self.announcer.own.listen = host, port
+        self.announcer.has_fixed_port = self._listen[1] != 0
+        return listeners
+
+    async def _serve(self, raw: trio.SocketStream) -> None:
+        """Serve one accepted connection until it ends. Never raises."""
+        caller, host = None, peer_host(raw, "an unknown address")
+        try:
+            if await self.clients.take(raw):
+                return
+            with self.clients.handshakes.limited(host, HANDSHAKE_TIMEOUT):
+                stream, hello, reader = await self._welcome(raw)
+            caller = hello.sender
+            if not self._accepted.available_tokens:
+                self._log_closed(caller, host, f"this server has {CONNECTIONS_MAX} connections")
+                return
+            async with self._accepted:
+                await self._serve_peer(stream, reader, hello)
+        except trio.TooSlowError:
+            self._log_closed(caller, host, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
+        except (QuorumError, OSError, trio.BrokenResourceError) as error:
+            self._log_closed(caller, host, str(error) or "it closed the connection")
+        finally:
+            await trio.aclose_forcefully(raw)
+
+    async def _serve_peer(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
+        if hello.purpose is Purpose.PROBE:
+            if not self._is_client(stream, hello):
+                await self.announcer.answer_probe(stream, reader)
+            return
+        if hello.identity.server_id and hello == self._hello(hello.purpose):
+            return  # this server has called itself, at an address that a peer had before
+        if hello.sender == self.id:
+            raise ProtocolError("it has our own name: give each server a unique name")
+        if hello.purpose is Purpose.SNAPSHOT:
+            await self._receive_snapshot(stream, reader, hello)
+        else:
+            peer = self._peer(hello.sender)
+            peer.check_caller(hello.identity)
+            await self._exchange_messages(stream, reader, peer, hello)
+
+    def _log_closed(self, caller: NodeId | None, host: str, why: str) -> None:
+        """Warn of strangers only now and then, because a refused server keeps coming back."""
+        level = WARNING if caller or self._refusals.failed(why, trio.current_time()) else DEBUG
+        peer = caller or f"a stranger at {host}"
+        text = "%(server)s closes the connection from %(peer)s: %(error)s"
+        log_event(level, "connection_closed", text, server=self.id, peer=peer, error=why)
+
+    async def _welcome(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
+        ours = self._hello()
+        if self.tls is None:
+            return raw, *await welcome(raw, ours, limit=FRAME_BYTES_MAX)
+        stream = await self.tls.accept(raw)
+        if uses_secret(stream):
+            return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX)
+        check = partial(self._check_certificate, stream)
+        return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, check=check)
+
+    def _check_certificate(self, stream: TlsStream, hello: Hello) -> None:
+        """A caller need not be a known member, because we may be new, or behind its addition."""
+        sender, names = hello.sender, certificate_names(stream)
+        if sender not in names:
+            raise ProtocolError(
+                f"it calls itself {sender}, its certificate is for {', '.join(names) or 'nobody'}"
+            )
+        # A server that joins is a client at first, and probes us only to see our greeting.
+        if self._is_client(stream, hello) and hello.purpose is not Purpose.PROBE:
+            raise ProtocolError(
+                f"{sender} calls as a server, but has the certificate of a client. If it has "
+                f"become a member, take its name out of `clients`, and restart this server"
+            )
+
+    def _is_client(self, stream: Stream, hello: Hello) -> bool:
+        if self.tls is None or hello.sender in (self.id, *self.peer_addresses):
+            return False
+        assert isinstance(stream, TlsStream)
+        return self.tls.is_client(certificate_names(stream))
+
+    def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
+        assert self._receiver is not None, "the server runs"
+        identity, announcement = self._receiver.identity, self.announcer.announcement
+        return Hello(self.cluster, self.id, purpose, identity, announcement=announcement)
+
+    def _check_cluster(self, name: NodeId, theirs: Identity) -> None:
+        assert self._receiver is not None, "the server runs"
+        ours = self._receiver.identity
+        is_ours = theirs.cluster_id in ("", ours.cluster_id, ours.proposed_id)
+        if not is_ours and not self.accepts_cluster(theirs.cluster_id):
+            raise WrongCluster(
+                f"{name} belongs to the cluster with ID {theirs.cluster_id}, and this server to "
+                f"another one: refused"
+            )
+
+    async def _receive_snapshot(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
+        assert self._receiver is not None
+        self._check_cluster(hello.sender, hello.identity)
+        if self._snapshots >= SNAPSHOTS_MAX:
+            raise ProtocolError(f"{self._snapshots} snapshots are being received already")
+        self._snapshots += 1
+        try:
+            await transfer.receive(
+                stream,
+                reader,
+                hello.sender,
+                self._receiver,
+                self._resume_cache,
+                identity=hello.identity,
+            )
+        finally:
+            self._snapshots -= 1
+            kept = self._resume_cache.kept
+            if kept is not None and kept.sender == hello.sender and self._nursery is not None:
+                self._nursery.start_soon(self._forget, kept)
+
+    async def _forget(self, kept: transfer.Partial) -> None:
+        """Discard a partial snapshot whose transfer is not resumed in time."""
+        await trio.sleep(PARTIAL_SECONDS_MAX)
+        if self._resume_cache.kept is kept:
+            self._resume_cache.clear()
+
+    async def _exchange_messages(
+        self, stream: Stream, reader: FrameReader, peer: Peer, hello: Hello
+    ) -> None:
+        """Exchange messages until the connection ends."""
+        assert self._receiver is not None
+        assert self._nursery is not None
+        identity, announced = hello.identity, hello.announcement
+        self._check_cluster(peer.name, identity)
+        receiver, name, began = self._receiver, peer.name, trio.current_time()
+        connection = Connection(
+            stream,
+            reader,
+            self._nursery,
+            part_received=lambda: receiver.part_received(name, identity.server_id),
+            notice_seconds=self._heartbeat,
+        )
+        sender = Sender(name, identity, self._hello)
+        if self._own.frames:
+            connection.send(self._own.frames)
+        host = peer_host(stream, default="") if announced.listen else ""
+        peer.opened(connection, Process(identity.server_id, announced, host))
+        text = "%(server)s is connected to %(peer)s"
+        if peer.outage.ended():
+            log_event(WARNING, "reconnected", f"{text} again", server=self.id, peer=name)
+        else:
+            log_event(INFO, "connected", text, server=self.id, peer=name)
+        try:
+            with connection.scope:
+                while bodies := await connection.receive():
+                    receiver.received(sender.decode(bodies))
+            if connection.scope.cancelled_caught:
+                if peer.receipt_wait is not None:
+                    peer.receipt_wait.cancel()
+                seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
+                raise ConnectionError(f"no data has come for {seconds:g} s")
+        finally:
+            peer.closed(connection, lasted=trio.current_time() - began > LASTING_SECONDS)
+            if peer.checks:
+                self._dial_if_needed(peer)
+            if not peer.addresses and not peer.connections:
+                self._peers.pop(name, None)
+
+    async def _check_connections(self) -> None:
+        """Keep connections alive, and end those that carry no data any more."""
+        while True:
+            await trio.sleep(CHECK_SECONDS)
+            for peer in self._peers.values():
+                for connection in peer.connections:
+                    connection.check()
+
+    # Dialling.
+
+    def _dial_if_needed(self, peer: Peer) -> None:
+        if self._nursery is not None and not peer.dialling and peer.addresses:
+            peer.dialling = True
+            self._nursery.start_soon(self._dial, peer)
+
+    async def _dial(self, peer: Peer) -> None:
+        """Connect to a peer whenever a connection is needed, and use that connection.
+
+        One is needed to send queued frames, to announce this server's address, or to check whether
+        the peer's process has stopped. That check must not wait for an outdated address.
+        """
+        while not peer.connections and (peer.waiting or peer.checks or peer.is_wanted):
+            is_refused = peer.is_wanted = False
+            addresses = peer.addresses[:1] if peer.checks else peer.addresses
+            try:
+                stream, hello, reader = await self._connect(peer, Purpose.MESSAGES, addresses)
+                async with stream:
+                    await self._exchange_messages(stream, reader, peer, hello)
+            except (OSError, QuorumError) as error:
+                if not peer.connections:  # the peer may have called meanwhile
+                    self._log_unreachable(peer, str(error))
+                is_refused = isinstance(error, DialError) and error.refused
+            if peer.checks and is_refused:
+                assert self._receiver is not None
+                self._receiver.stopped(peer.name)
+                peer.checks = 0
+            peer.forget_waiting()  # the queued frames would be outdated by the next attempt
+            if peer.checks:
+                peer.checks -= 1
+                await trio.sleep(CHECK_PAUSE)
+            else:
+                pause = peer.dialler.pause()
+                await trio.sleep(min(pause, REFUSED_BACKOFF_MAX) if is_refused else pause)
+        peer.dialling = False
+
+    def _log_unreachable(self, peer: Peer, error: str) -> None:
+        """Log why a peer cannot be reached, unless the log has said so lately."""
+        if peer.outage.failed(error, monotonic()):
+            text = "%(server)s cannot reach %(peer)s: %(error)s"
+            log_event(WARNING, "unreachable", text, server=self.id, peer=peer.name, error=error)
+
+    def _log_unknown(self, name: NodeId) -> None:
+        """Log once that a server has neither a connection nor a known address."""
+        if name not in self._unknown and len(self._unknown) < CONNECTIONS_MAX:
+            self._unknown.add(name)
+            self._log_unreachable(self._new_peer(name), _NO_ADDRESS)
+
+    async def _open_probe(self, name: NodeId, server_id: ServerId, address: Address) -> Stream:
+        peer = self._new_peer(name)  # a dialler of its own does not disturb other attempts
+        stream, _, _ = await self._connect(peer, Purpose.PROBE, [address], server_id)
+        return stream
+
+    async def _connect(
+        self, peer: Peer, purpose: Purpose, addresses: Sequence[Address], server_id: ServerId = ""
+    ) -> tuple[Stream, Hello, FrameReader]:
+        """Return a connection after its handshake, or raise `DialError`.
+
+        The first address is tried first. With `server_id`, only that data directory is accepted.
+        """
+        if not addresses or self._nursery is None:
+            raise DialError(f"the address of {peer.name} is not known")
+        peer.dialler.update(addresses)
+        peer.dialler.prefer(addresses[0])
+        handshake = partial(self._introduce, peer.name, server_id, purpose)
+        return await on_trio.dial(peer.dialler, handshake, self._nursery)
+
+    async def _introduce(
+        self,
+        name: NodeId,
+        server_id: ServerId,
+        purpose: Purpose,
+        raw: trio.SocketStream,
+        _address: Address,
+    ) -> tuple[Stream, Hello, FrameReader]:
+        """Exchange handshakes; the other end must be the server that the address was given for."""
+        ours = self._hello(purpose)
+        stream: Stream = raw
+        if self.tls is None:
+            hello, reader = await greet(raw, ours, limit=FRAME_BYTES_MAX)
+        else:
+            stream = await self.tls.dial(raw, name)
+            hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=b"")
+        if hello.sender != name:
+            raise ProtocolError(f"{hello.sender} is there, not {name}: correct the address")
+        if server_id not in ("", hello.identity.server_id):
+            raise ProtocolError(f"a server {name} with another data directory is there: stop it")
+        return stream, hello, reader
+
+
+def _check_limits(
+    config: Config, snapshot_rate: float | None, bootstrap_wait: float | None
+) -> None:
+    if snapshot_rate is not None and not transfer.RATE_MIN <= snapshot_rate < inf:
+        raise ConfigError(
+            f"snapshot_rate is {snapshot_rate} bytes per second, must be at least "
+            f"{transfer.RATE_MIN}, or None"
+        )
+    if bootstrap_wait is not None and not bootstrap_wait >= 0:
+        raise ConfigError(f"bootstrap_wait is {bootstrap_wait} s, must not be negative")
+    if frame_bytes_max(config) == FRAME_BYTES_MAX:
+        raise ConfigError(
+            f"command_bytes_max must leave room within a frame of {FRAME_BYTES_MAX} bytes"
+        )

@@ -1,0 +1,161 @@
+"""Mutual TLS between servers: both ends of a connection prove their names.
+
+    dialler:  MAGIC (in clear), then the TLS handshake, then Hello and everything else inside it
+
+`MAGIC` stays in clear so that the protocols on one port differ in their first bytes. Both ends show
+a certificate of the common authority. It must contain the server name of their Hello: as a dNSName
+or URI among its subject alternative names, spelled exactly alike (wildcards and the common name do
+not count). So no server can use another server's name. A certificate with a name of `Tls.clients`
+opens no connection between servers, unless it is a member's. With a secret, names are not checked,
+because each holder could sign any name for itself.
+
+A stream that ends without a TLS close message is not treated as an attack: frames have lengths, and
+a snapshot has a receipt, so missing data is noticed anyway.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Collection, Iterable
+from logging import WARNING
+from os import PathLike
+from pathlib import Path
+
+import trio
+from attrs import field, frozen
+
+from quorum._log import log_event
+from quorum.errors import ConfigError, ProtocolError
+from quorum.net._connection import read_magic, tune
+from quorum.net._framing import MAGIC
+from quorumkit._certificates import (
+    TLS_HANDSHAKE,
+    CertificateExpiry,
+    Certificates,
+    Contexts,
+    certificate_names,
+    secret_contexts,
+    start_tls,
+    uses_secret,
+)
+from quorumkit._secret import read_secret
+from quorumkit._streams import TlsStream
+
+
+def _names(names: Iterable[str]) -> tuple[str, ...]:
+    return tuple(map(str.strip, names.split(",")) if isinstance(names, str) else names)
+
+
+def check_server_name(connection: TlsStream | ssl.SSLObject, name: str) -> None:
+    """Raise `ProtocolError` unless the certificate of the other end contains this name."""
+    names = certificate_names(connection)
+    if name not in names and not uses_secret(connection):
+        raise ProtocolError(
+            f"the certificate there is for {', '.join(names) or 'no server'}, not for {name}: "
+            f"correct the address or the certificate. Write the server's name before its address, "
+            f"as in name=host:port"
+        )
+
+
+class BaseTls:
+    """The handshakes, which are the same with certificate files (`Tls`) and with a secret."""
+
+    _certificates: Contexts
+
+    async def dial(self, stream: trio.SocketStream, name: str) -> TlsStream:
+        """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""
+        tune(stream)
+        await stream.send_all(MAGIC)
+        secure = await start_tls(stream, self._certificates, ProtocolError)
+        check_server_name(secure, name)
+        return secure
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return the context for a connection that is dialled now; see `check_server_name`."""
+        return self._certificates.client_context()
+
+    async def accept(self, stream: trio.SocketStream) -> TlsStream:
+        """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
+        return await self.accept_client(stream)
+
+    def is_client(self, _names: Collection[str], /) -> bool:
+        """Return whether a certificate with these names is that of a client."""
+        return False
+
+    async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
+        """Encrypt as the acceptor of a client; a subclass may ask less of it than of a server."""
+        tune(stream)
+        start = await read_magic(stream, len(MAGIC))
+        assert start == b"", "no byte behind the magic was read"
+        first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
+        if not TLS_HANDSHAKE.startswith(first):
+            await stream.receive_some()  # closing with unread data would reset the connection
+            raise ProtocolError(
+                "the caller does not use TLS, this server does: give it the secret, or certificates"
+            )
+        return await start_tls(stream, self._certificates, ProtocolError, server_side=True)
+
+
+@frozen
+class Tls(BaseTls):
+    """A server's certificate files (PEM). Raise `ConfigError` if they cannot be used together.
+
+    Certificates are checked when connections are made, so an expired one ends no open connection.
+    Renewed files are used for the next connection, without a restart.
+    """
+
+    certificate: str | PathLike[str]
+    """This server's certificate, followed by any intermediate certificates."""
+    key: str | PathLike[str]
+    """Its private key, not encrypted. Only the server should be able to read the file."""
+    authority: str | PathLike[str]
+    """The certificate of the authority that signs those of all servers, and ideally no others."""
+    clients: tuple[str, ...] = field(default=(), converter=_names)
+    """Names in the certificates of clients (`quorum.connect`) that a server accepts besides those
+    of members. A client may run all commands and change the members."""
+    _certificates: Certificates = field(init=False, repr=False, eq=False)
+
+    @_certificates.default
+    def _load(self) -> Certificates:
+        try:
+            return Certificates(
+                self.certificate, self.key, self.authority, on_error=self._log_old_files_in_use
+            )
+        except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
+            raise ConfigError(
+                f"TLS cannot be used with certificate {self.certificate}, key {self.key} and "
+                f"authority {self.authority}: {error}"
+            ) from error
+
+    def is_client(self, names: Collection[str], /) -> bool:
+        """Return whether one of these names is among the `clients`."""
+        return not set(self.clients).isdisjoint(names)
+
+    def _log_old_files_in_use(self, error: Exception) -> None:
+        text = (
+            "the changed certificate %(certificate)s cannot be used, the old one stays: %(error)s"
+        )
+        file = str(self.certificate)
+        log_event(WARNING, "certificate_not_renewed", text, certificate=file, error=str(error))
+
+
+class SecretTls(BaseTls):
+    """TLS among the holders of a secret."""
+
+    def __init__(self, secret: str) -> None:
+        self._certificates = secret_contexts(secret)
+
+
+def choose_tls(
+    tls: BaseTls | None, secret: str | None, secret_file: str | Path | None
+) -> BaseTls | None:
+    """Return TLS from one of these, or else from the secret in the variables; see `read_secret`."""
+    secret = read_secret(secret, secret_file, has_certificates=tls is not None, error=ConfigError)
+    return tls if secret is None else SecretTls(secret)
+
+
+def expiry_of(server: str, tls: Tls) -> CertificateExpiry:
+    """Return the watcher of a server's certificates."""
+    expiry = CertificateExpiry(server)
+    expiry.watch("Raft", tls._certificates)  # noqa: SLF001 - not a part of the public interface
+    return expiry

@@ -1,5 +1,0 @@
-"""A replicated object on a server: what `quorum.serve` and `quorum.lowlevel.open_replica` return.
-
-`replica` joins the object (`quorum.objects`), its server (`quorum.trio`) and its callers
-(`quorum.calls`). `serve` adds a data directory and a port. `expiry` is the leader's timer.
-"""

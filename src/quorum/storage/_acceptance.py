@@ -1,0 +1,47 @@
+"""The file with which `quorum accept` tells a server to trust its state.
+
+It is a copy of the `AppliedRecord`. So it says which case the operator has seen, and has no effect
+once the server has gone on.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from quorum.storage import Storage
+from quorum.storage._applied_record import AppliedRecord, unpack_record
+from quorum.storage._journal_files import APPLIED_FILE
+
+ACCEPTED_FILE: Final = "accepted"
+
+
+def accept(directory: Path) -> None:
+    """Accept the present state of the server with this directory. Raise `OSError`."""
+    file = directory / ACCEPTED_FILE
+    file.write_bytes((directory / APPLIED_FILE).read_bytes())
+    file.chmod(0o644)  # the server must be able to read it, also after `sudo` with a strict umask
+
+
+async def load_accepted(storage: Storage) -> AppliedRecord | None:
+    """Return the record that an operator has accepted last, if any."""
+    if (directory := directory_of(storage)) is None:
+        return None
+    try:
+        return unpack_record(await trio.Path(directory, ACCEPTED_FILE).read_bytes())
+    except FileNotFoundError:
+        return None
+
+
+async def forget_accepted(storage: Storage) -> None:
+    """Delete the file, because a quiet cluster could repeat the very same finding."""
+    if directory := directory_of(storage):
+        await trio.Path(directory, ACCEPTED_FILE).unlink(missing_ok=True)
+
+
+def directory_of(storage: Storage) -> Path | None:
+    """Return the data directory; None for a storage in memory, or on a simulated disk."""
+    folder = storage.state_directory
+    return folder and folder.parent

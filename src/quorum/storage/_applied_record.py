@@ -1,0 +1,123 @@
+"""The record of what a server has applied, with which it checks its replay after a crash. No I/O.
+
+    progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests
+               length u32 · CRC-32 u32 · agreed index u64; one sector in all
+    code       length u32 · CRC-32 u32 · JSON: the server ID, the code's identity, a difference
+
+The progress is overwritten before each answer, and synced a little later. So it survives a crash of
+the process, but a power cut may lose its end. The code is written and synced once for each start.
+If the record is missing or damaged, the server simply cannot check its replay.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Iterable
+from typing import Final
+from zlib import crc32
+
+from attrs import astuple, frozen
+
+from quorum._core.messages import DIGEST_BYTES, Digest, Index, ServerId, Term
+from quorum._core.state import Difference
+from quorum.storage._record_format import SECTOR
+
+_HEAD: Final = struct.Struct("<II")
+_STOP: Final = struct.Struct("<QQ?")
+_DIGEST: Final = struct.Struct(f"<QQI?{DIGEST_BYTES}s")
+
+
+@frozen
+class AppliedRecord:
+    """The progress of a server's state machine at the time when it last answered."""
+
+    server_id: ServerId
+    code: int
+    has_triggers: bool
+    """See `quorum._machine.command_code.CommandCode`, whose identity `code` is."""
+    digests: tuple[Digest, ...]
+    """Sorted by index; the last one is at the last applied entry. `state` may be empty."""
+    term: Term
+    """The term of the last applied entry."""
+    led_term: Term
+    """The last term that this server led, if it stopped cleanly and had applied all its commits.
+
+    Otherwise 0. No caller was told a result for the unapplied entries of that term, so it does not
+    matter if their code is edited. If no other server answers, those may include commits.
+    """
+    difference: Difference | None
+    """The finding, if the server is outvoted or tied."""
+    agreed: Index
+    """The last entry at which a comparison had found the state right; 0 if none is known."""
+
+
+def pack_progress(
+    digests: Iterable[Digest], term: Term, led_term: Term, *, is_outvoted: bool, agreed: Index = 0
+) -> bytes:
+    """Encode the first part of a record, without its padding."""
+    rows = [_DIGEST.pack(d.index, d.results, d.format, bool(d.state), d.state) for d in digests]
+    progress = _STOP.pack(term, led_term, is_outvoted) + b"".join(rows)
+    return _sealed(progress) + _sealed(agreed.to_bytes(8, "little"))
+
+
+def pack_record(
+    progress: bytes,
+    server_id: ServerId,
+    code: int,
+    difference: Difference | None,
+    *,
+    has_triggers: bool = False,
+) -> bytes:
+    """Encode a whole record."""
+    fields = {
+        "server_id": server_id,
+        "code": {"": code},  # the layout of 0.5
+        "has_triggers": has_triggers,
+        "difference": difference and astuple(difference),
+    }
+    described = json.dumps(fields).encode()
+    return progress.ljust(SECTOR, b"\0") + _sealed(described)
+
+
+def unpack_record(data: bytes) -> AppliedRecord | None:
+    """Decode a record; return None if there is none, or if it is damaged."""
+    try:
+        progress, described = _unsealed(data), json.loads(_unsealed(data[SECTOR:]))
+        term, led_term, is_outvoted = _STOP.unpack_from(progress)
+        rows = _DIGEST.iter_unpack(progress[_STOP.size :])
+        digests = [
+            Digest(index, state if has_state else b"", 0, results, encoding)
+            for index, results, encoding, has_state, state in rows
+        ]
+        agreed = int.from_bytes(_unsealed(data[_HEAD.size + len(progress) :]), "little")
+    except (ValueError, struct.error):
+        return None
+    digests.sort(key=lambda digest: digest.index)
+    code = sum(described["code"].values())
+    # A server that crashed right after it was outvoted has only the flag.
+    unknown = agreed + 1, digests[-1].index, (), True
+    first, last, others, was_decided = described.get("difference") or unknown
+    difference = Difference(first, last, tuple(others), bool(is_outvoted))
+    return AppliedRecord(
+        server_id=described["server_id"],
+        code=code,
+        has_triggers=described.get("has_triggers", bool(code)),
+        digests=tuple(digests),
+        term=term,
+        led_term=led_term,
+        difference=difference if is_outvoted or not was_decided else None,
+        agreed=agreed,
+    )
+
+
+def _sealed(body: bytes) -> bytes:
+    return _HEAD.pack(len(body), crc32(body)) + body
+
+
+def _unsealed(data: bytes) -> bytes:
+    length, checksum = _HEAD.unpack_from(data)
+    body = data[_HEAD.size : _HEAD.size + length]
+    if len(body) != length or crc32(body) != checksum:
+        raise ValueError("the checksum is wrong")
+    return body

@@ -1,0 +1,90 @@
+"""The file with which `quorum init` tells a server to found a cluster.
+
+It is in the data directory, and the next start uses it up. So a server that loses its disk does
+not found a second cluster, although its settings are the same.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from quorum._core.log import Log
+from quorum.errors import AlreadyFounded, ConfigError, StorageError
+from quorum.storage._disk import RealDisk
+from quorum.storage._journal_files import first_opening, read_segments
+from quorum.storage._recovery import recover
+from quorumkit._durable_files import fixed_path, write_durably
+
+INIT_FILE: Final = "found-a-cluster"
+
+
+def init(directory: str | Path) -> None:
+    """Let the next server that starts in this directory found a new cluster, alone.
+
+    Call this once in a cluster's life, on one machine, as the server's user. Never call it at each
+    start, because a lost disk would then lead to a second cluster. The other servers use `join`.
+
+    Raises:
+        AlreadyFounded: the directory belongs to a cluster already; nothing was changed.
+        ConfigError: the path is empty.
+        StorageError: a server is using the directory, or its journal is damaged.
+        OSError: the directory cannot be written.
+
+    """
+    if directory == "":  # as from an unset variable; `Path` would take the working directory
+        raise ConfigError("the path of the directory is empty: give one")
+    path = fixed_path(directory)
+    RealDisk().make_directory(path)
+    if not is_new(path):
+        _discard_unused_journal(path)
+    write_durably(path / INIT_FILE, b"The next server in this directory founds a cluster.\n")
+
+
+def wants_to_found(directory: Path) -> bool:
+    """Return whether `init` has been called for the next start."""
+    # Unlike `Path.exists`, this leaves it to the storage to report a lack of permissions.
+    return os.path.exists(directory / INIT_FILE)  # noqa: PTH110
+
+
+def forget_init(directory: Path) -> None:
+    """Delete the file, once it has had its effect or is not needed."""
+    if wants_to_found(directory):
+        (directory / INIT_FILE).unlink()
+
+
+def is_new(directory: Path) -> bool:
+    """Return whether it is certain that no server has ever started in this directory."""
+    try:
+        return not any(name.startswith("journal-") for name in RealDisk().names(directory))
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+
+
+def _stored_log(directory: Path) -> Log | None:
+    """Return the log of a stopped server; None if it has no journal with a readable opening."""
+    if (opening := first_opening(RealDisk(), directory)) is None:
+        return None
+    segments, place = read_segments(RealDisk(), directory), str(directory)
+    recovery = recover(segments, node=opening.node, cluster=opening.cluster, directory=place)
+    found = recovery.replay.recovered()
+    return Log(found.mark, found.entries, found.base_term)
+
+
+def _discard_unused_journal(directory: Path) -> None:
+    """Delete the journal of a server that has only waited to be added, and refuse any other."""
+    try:
+        lock = RealDisk().lock(directory / "lock")
+    except BlockingIOError:
+        raise StorageError(f"a server is using {directory}: stop it first") from None
+    with closing(lock):
+        log = _stored_log(directory)
+        if log is None or log.last_index or log.members.everyone:
+            raise AlreadyFounded(
+                f"{directory} belongs to a cluster already, and was not changed: just start its "
+                f"server. For a new cluster, use an empty directory"
+            )
+        for segment in directory.glob("journal-*"):
+            segment.unlink()

@@ -1,0 +1,424 @@
+"""Disk storage that consists of a segmented journal and snapshot files.
+
+Each batch of `Persist`s is one record, one write and one sync, so term, vote, a truncation and new
+entries become durable together or not at all. `quorum.storage._journal_files` does this; here each
+call is given to a thread, so that a slow disk never blocks the event loop.
+
+After a failed write or sync the storage refuses all further calls: Linux may have dropped the data,
+and a second sync would report success (Rebello et al., ATC 2020). A restart recovers.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Sequence
+from functools import partial
+from logging import WARNING
+from pathlib import Path
+from random import Random
+from typing import Protocol, TypeVar
+
+import trio
+
+from quorum._core.effects import Persist, Trim
+from quorum._core.events import Recovered
+from quorum._core.messages import Members, NodeId, SnapshotMark
+from quorum._log import log_event
+from quorum._machine.state_machine import SnapshotData
+from quorum.errors import (
+    AlreadyFounded,
+    ConfigError,
+    CorruptJournal,
+    DiskFull,
+    SnapshotFailed,
+    StorageError,
+    UnsupportedFormat,
+    WrongDirectory,
+)
+from quorum.storage import COMPACTIONS_MAX, first_mark, new_server_id
+from quorum.storage._disk import Disk, RealDisk
+from quorum.storage._journal_files import (
+    FILL_BYTES,
+    SEGMENT_BYTES,
+    STATE_FOLDER,
+    JournalFiles,
+    Layout,
+    Report,
+)
+from quorum.storage._replay import Outline
+from quorum.storage._segment_writer import NO_SPACE
+from quorum.storage._snapshot_file import Draft, SnapshotFile
+from quorum.storage._worker_thread import Job, WorkerThread
+
+T = TypeVar("T")
+
+SHORT_SECONDS = 1e-3
+"""If a write and its sync are expected to be faster than this, the event loop blocks for them.
+
+That is cheaper than a wake-up from the thread, which takes 100 to 400 µs on busy processors. The
+loop blocks for at most twice this time.
+"""
+
+SHORT_ENTRIES = 32
+"""The loop never blocks for a write of more entries, because it then has other work to do."""
+
+PROBE_WRITES = 64
+"""While writes seem slow (up to ten times `SHORT_SECONDS`), the loop still blocks for one write in
+this many.
+
+That corrects the estimate. While the loop runs, the measured time includes the thread's wait for
+the GIL, so writes seem slower than they are.
+"""
+
+CLOSE_SECONDS_MAX = 10.0
+"""Seconds that `close` waits for a pending write. After that the thread closes the files itself."""
+
+# Each write moves the estimated duration up or down by this factor, so the estimate follows the
+# median.
+_STEP = 1.25
+
+
+class _InThread(Protocol):
+    """Runs a blocking call."""
+
+    async def __call__(self, call: Callable[[], T], /) -> T: ...
+
+
+class JournalSnapshot:
+    """A `StoredSnapshot` in a file, read in threads."""
+
+    def __init__(self, file: SnapshotFile, in_thread: _InThread) -> None:
+        self.size = file.size
+        self._file = file
+        self._in_thread = in_thread
+
+    async def read(self, offset: int, size: int) -> bytes:
+        """See `StoredSnapshot.read`."""
+        try:
+            return await self._in_thread(partial(self._file.read, offset, size))
+        except OSError as error:
+            raise StorageError(f"a snapshot cannot be read: {_describe(error)}") from error
+
+    def close(self) -> None:
+        """See `StoredSnapshot.close`."""
+        self._file.close()
+
+
+class JournalIncoming:
+    """An `IncomingSnapshot` in a file, written in threads."""
+
+    def __init__(self, draft: Draft, save: Callable[[Draft], None], in_thread: _InThread) -> None:
+        self._draft, self._save, self._in_thread = draft, save, in_thread
+
+    @property
+    def size(self) -> int:
+        """See `IncomingSnapshot.size`."""
+        return self._draft.size
+
+    async def write(self, data: bytes) -> None:
+        """See `IncomingSnapshot.write`."""
+        await self._in_thread(partial(self._draft.write, data))
+
+    async def save(self) -> None:
+        """See `IncomingSnapshot.save`."""
+        await self._in_thread(partial(self._save, self._draft))
+
+    def discard(self) -> None:
+        """See `IncomingSnapshot.discard`."""
+        self._draft.discard()
+
+
+class JournalStorage:
+    """Keeps a server's state in a directory. Use one object for one run: load, ..., close.
+
+    Errors are `StorageError`s and final, except `DiskFull`, `SnapshotFailed` and those of
+    `open_snapshot`.
+    """
+
+    def __init__(
+        self,
+        directory: str | Path,
+        *,
+        node: NodeId,
+        cluster: str,
+        members: Members | None = None,
+        sync: bool = True,
+        segment_bytes: int = SEGMENT_BYTES,
+        fill_bytes: int = FILL_BYTES,
+        disk: Disk | None = None,
+        in_thread: bool = True,
+        random: Random | None = None,
+    ) -> None:
+        """Prepare to use a directory; nothing is changed before `load`.
+
+        Args:
+            directory: it belongs to this server alone, and is created if needed.
+            node: the server's name.
+            cluster: the cluster's name.
+            members: the members to bootstrap the cluster with. They are used only if the directory
+                is empty. Later other names are refused, or, once the members have been changed,
+                ignored with a warning. Leave them out, or empty, on a server that
+                will be added to a running cluster.
+            sync: False makes writes faster, and a power cut may then lose or damage the journal.
+            segment_bytes: the journal begins a new file after so many bytes.
+            fill_bytes: disk space that is reserved for the log at a time. Four times as much, and
+                the size of a snapshot, are kept for compacting the log when the disk is full.
+            disk: a simulated disk, for tests.
+            in_thread: False makes all calls block the event loop, for tests with a simulated disk.
+            random: draws the server ID of an empty directory; None: the operating system does.
+
+        Raises:
+            ConfigError: the path is empty, or the members do not include this server.
+
+        """
+        if directory == "":  # as from an unset variable; `Path` would take the working directory
+            raise ConfigError("the path of the directory is empty: give one")
+        mark = first_mark(members)
+        if members is not None and members.everyone and node not in members.everyone:
+            raise ConfigError(
+                f"the cluster is to be founded with {', '.join(members.everyone)}, without this "
+                f"server, {node}: correct the names, or leave the members out on a server that is "
+                f"to be added later"
+            )
+        # The application may change its working directory later.
+        place = Path(directory).absolute() if disk is None else Path(directory)
+        layout = Layout(place, node, cluster, sync, segment_bytes, fill_bytes)
+        outline = Outline(mark=mark, server_id=new_server_id(random))
+        self.report: Report | None = None
+        self.node, self.cluster = node, cluster
+        self.state_directory = layout.directory / STATE_FOLDER if disk is None else None
+        """The folder for a state machine that is `OnDisk`; None on a simulated disk."""
+        self._layout = layout
+        disk = disk if disk is not None else RealDisk()
+        self._files = JournalFiles(layout, outline, disk, founding=members)
+        self._closed = "the journal is not open: load it first"
+        """The reason why no call is accepted; empty while the storage is open."""
+        self._is_threaded = in_thread
+        self._thread = WorkerThread(f"journal of {node}")
+        self._jobs = 0
+        """Calls that the thread has not finished."""
+        self._started: Job[None] | None = None
+        """A write that `persist_nowait` began and did not wait for."""
+        self._failures = 0
+        """How often in a row `persist` has found the disk full."""
+        self._seconds, self._writes = 2 * SHORT_SECONDS, 0
+
+    @property
+    def is_full(self) -> bool:
+        """True if a write has found the disk full since the last trim; see `Storage.is_full`."""
+        return self._files.reserve.is_needed
+
+    async def load(self) -> Recovered:
+        """See `Storage.load`.
+
+        Also raises `WrongDirectory`, `UnsupportedFormat`, and StorageError if it is in use.
+        """
+        recovered, self.report = await self._call(self._files.load)
+        self._closed = ""
+        if self.report.dropped_bytes:
+            log_event(
+                WARNING,
+                "journal_cut",
+                "%(server)s has cut %(bytes)d bytes of an incomplete write off its journal, which "
+                "now ends at entry %(index)d. After a crash that is normal. Otherwise check the "
+                "disk: it has damaged the last write, which only the other servers have now",
+                server=self.node,
+                bytes=self.report.dropped_bytes,
+                index=recovered.entries.last,
+            )
+        return recovered
+
+    def persist_nowait(self, order: Persist) -> bool:
+        """See `Storage.persist_nowait`: it waits for writes that are expected to be short."""
+        if self._jobs or self._started is not None:
+            return False
+        self._check_open()
+        try:
+            return self._write_now(order)
+        except DiskFull:
+            return False  # `persist` reports it
+
+    def _write_now(self, order: Persist) -> bool:
+        call = partial(self._guard, lambda: self._persist((order,)))
+        if not self._is_threaded:
+            call()
+            return True
+        is_short = self._is_short(order)
+        job = self._thread.start(call)
+        if is_short and job.ends_within(2 * SHORT_SECONDS):
+            job.result_now()
+            return True
+        self._started = job
+        return False
+
+    async def persist(self, batch: Sequence[Persist]) -> None:
+        """See `Storage.persist`."""
+        try:
+            # `persist_nowait` has already started the first write of this batch.
+            if self._started is not None:
+                started, self._started = self._started, None
+                await self._wait(started)
+                batch = batch[1:]
+            if batch:
+                self._check_open()
+                await self._call(partial(self._persist, batch))
+        except DiskFull:
+            self._failures += 1
+            if self._failures > COMPACTIONS_MAX:
+                await self._call(self._files.reserve.give_up)
+            raise
+        self._failures = 0
+
+    async def trim(self, order: Trim) -> None:
+        """See `Storage.trim`."""
+        self._check_open()
+        if await self._call(partial(self._files.trim, order)):
+            await self._call_aside(partial(self._guard, self._files.delete_unneeded))
+
+    async def save_snapshot(self, mark: SnapshotMark, data: SnapshotData) -> None:
+        """See `Storage.save_snapshot`."""
+        self._check_open()
+        chunks = (data,) if isinstance(data, bytes) else data
+        await self._try_snapshot(mark, partial(self._files.save_snapshot, mark, chunks))
+
+    async def receive_snapshot(self, mark: SnapshotMark) -> JournalIncoming:
+        """See `Storage.receive_snapshot`."""
+        self._check_open()
+        draft = await self._try_snapshot(mark, partial(self._files.draft_snapshot, mark))
+        return JournalIncoming(draft, self._files.save_draft, partial(self._try_snapshot, mark))
+
+    async def open_snapshot(self, mark: SnapshotMark) -> JournalSnapshot:
+        """See `Storage.open_snapshot`."""
+        file = await self._call_aside(partial(self._files.open_snapshot, mark))
+        return JournalSnapshot(file, self._call_aside)
+
+    async def load_applied(self) -> bytes:
+        """See `Storage.load_applied`."""
+        return await self._call(self._files.load_applied)
+
+    async def save_applied(self, record: bytes) -> None:
+        """See `Storage.save_applied`."""
+        await self._call_aside(partial(self._files.save_applied, record))
+
+    def note_applied(self, beginning: bytes) -> None:
+        """See `Storage.note_applied`. It only copies to the system's page cache."""
+        self._files.note_applied(beginning)
+
+    async def sync_applied(self) -> None:
+        """See `Storage.sync_applied`."""
+        await self._call_aside(self._files.sync_applied)
+
+    async def close(self) -> None:
+        """See `Storage.close`."""
+        self._closed = self._closed or "the journal is closed"
+        if not self._is_threaded:
+            self._files.close()
+            return
+        closing = self._thread.start(self._files.close)
+        self._thread.close()
+        with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True) as patience:
+            await closing.result()
+        if patience.cancelled_caught:
+            log_event(
+                WARNING,
+                "storage_stalled",
+                "the disk of %(directory)s has not answered for %(seconds)d s; the directory stays "
+                "locked until it does, or until this process ends",
+                directory=str(self._layout.directory),
+                seconds=CLOSE_SECONDS_MAX,
+            )
+
+    # Threads.
+
+    async def _call(self, call: Callable[[], T]) -> T:
+        """Run a call after all calls before; if it fails, this storage is unusable."""
+        guarded = partial(self._guard, call)
+        if not self._is_threaded:
+            return guarded()
+        return await self._wait(self._thread.start(guarded))
+
+    async def _wait(self, job: Job[T]) -> T:
+        self._jobs += 1
+        try:
+            return await job.result()
+        finally:
+            self._jobs -= 1
+
+    async def _call_aside(self, call: Callable[[], T]) -> T:
+        """Run a call in another thread: work on snapshots takes long, and must not delay writes."""
+        return await trio.to_thread.run_sync(call) if self._is_threaded else call()
+
+    async def _try_snapshot(self, mark: SnapshotMark, call: Callable[[], T]) -> T:
+        try:
+            return await self._call_aside(call)
+        except OSError as error:
+            raise SnapshotFailed(
+                f"the snapshot at index {mark.index} was not saved: {_describe(error)} "
+                f"({self._layout.directory}). The one before it and the log are as they were; "
+                f"the log grows until one can be saved"
+            ) from error
+
+    def _is_short(self, order: Persist) -> bool:
+        """Return whether the event loop should wait for this write."""
+        if order.reset is not None or (
+            order.entries is not None and len(order.entries.terms) > SHORT_ENTRIES
+        ):
+            return False
+        bound = SHORT_SECONDS if self._writes % PROBE_WRITES else 10 * SHORT_SECONDS
+        return self._seconds < bound or not self._layout.sync
+
+    def _persist(self, batch: Sequence[Persist]) -> None:
+        seconds = self._files.persist(batch)
+        if self._writes % PROBE_WRITES == 0:
+            self._seconds = seconds
+        else:
+            self._seconds *= _STEP if seconds > self._seconds else 1 / _STEP
+        self._writes += 1
+
+    # Errors.
+
+    def _guard(self, call: Callable[[], T]) -> T:
+        """Run a call; after an error that may have changed something, accept no more calls."""
+        try:
+            return call()
+        except (AlreadyFounded, CorruptJournal, DiskFull, UnsupportedFormat, WrongDirectory):
+            raise  # nothing was changed
+        except Exception as error:
+            raise self._fail(error) from error
+        except BaseException:
+            self._closed = "a write was interrupted: restart this server"
+            raise
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise StorageError(self._closed)
+
+    def _fail(self, error: Exception) -> StorageError:
+        """Close this storage for calls, and return the error that says why."""
+        place = self._layout.directory
+        match error:
+            case StorageError():
+                self._closed = str(error)
+            case OSError(errno=errno.ENOSPC | errno.EDQUOT):
+                self._closed = (
+                    f"{_describe(error)} for {place}. This server acknowledges nothing more; what "
+                    "it acknowledged is safe. Free some space, then restart it"
+                )
+            case PermissionError():
+                self._closed = (
+                    f"{place} cannot be used: {_describe(error)}. What this server acknowledged is "
+                    "safe. Give the directory and its files to the server's user, then restart it"
+                )
+            case _:
+                self._closed = (
+                    f"{place} failed: {_describe(error)}. This server acknowledges nothing more; "
+                    "what it acknowledged is safe. Repair the disk, then restart it"
+                )
+        return StorageError(self._closed)
+
+
+def _describe(error: Exception) -> str:
+    """Describe an error. An `OSError` is shown as text, because its `repr` lacks the file name."""
+    if not isinstance(error, OSError):
+        return f"{error!r}"
+    return "no space is left" if error.errno in NO_SPACE else f"{error}"

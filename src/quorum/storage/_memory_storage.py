@@ -1,0 +1,165 @@
+"""A storage in memory: for tests, simulations and clusters whose data may be lost.
+
+To close and load the same object again is a restart. When the process ends, the state is lost; the
+server can come back with a new object, and the others send it the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import trio
+from attrs import define, field, frozen
+
+from quorum._core.effects import Persist, Trim
+from quorum._core.events import Recovered
+from quorum._core.messages import Index, Members, SnapshotMark, Term
+from quorum._machine.state_machine import SnapshotData
+from quorum.errors import StorageError
+from quorum.storage import SPARE_SNAPSHOTS_MAX, first_mark, new_server_id
+from quorum.storage._replay import Outline, Replay
+
+
+@frozen
+class MemorySnapshot:
+    """A `StoredSnapshot` in memory."""
+
+    data: bytes
+
+    @property
+    def size(self) -> int:
+        """See `StoredSnapshot.size`."""
+        return len(self.data)
+
+    async def read(self, offset: int, size: int) -> bytes:
+        """See `StoredSnapshot.read`; never waits."""
+        return self.data[offset : offset + size]
+
+    def close(self) -> None:
+        """See `StoredSnapshot.close`."""
+
+
+@define
+class MemoryIncoming:
+    """An `IncomingSnapshot` in memory; `keep` is called with all of it when it is saved."""
+
+    keep: Callable[[bytes], None]
+    data: bytearray = field(factory=bytearray)
+
+    @property
+    def size(self) -> int:
+        """See `IncomingSnapshot.size`."""
+        return len(self.data)
+
+    async def write(self, data: bytes) -> None:
+        """See `IncomingSnapshot.write`; never waits."""
+        self.data += data
+
+    async def save(self) -> None:
+        """See `IncomingSnapshot.save`."""
+        self.keep(bytes(self.data))
+
+    def discard(self) -> None:
+        """See `IncomingSnapshot.discard`."""
+        self.data.clear()
+
+
+class MemoryStorage:
+    """Stores a server's state in memory; all of it counts as durable at once."""
+
+    state_directory: Path | None = None
+    """See `Storage.state_directory`."""
+    is_full = False
+    """See `Storage.is_full`."""
+
+    def __init__(self, *, members: Members | None = None, random: Random | None = None) -> None:
+        """Make an empty storage.
+
+        `members` are the members to bootstrap the cluster with. Leave them out on a server that
+        will be added to a running cluster. `random` draws the server ID; by default the operating
+        system does.
+        """
+        self._replay = Replay(Outline(mark=first_mark(members), server_id=new_server_id(random)))
+        self._snapshots: dict[tuple[Index, Term], bytes] = {}
+        self._applied = bytearray()
+
+    async def load(self) -> Recovered:
+        """See `Storage.load`."""
+        return self._replay.recovered()
+
+    def persist_nowait(self, order: Persist) -> bool:
+        """See `Storage.persist_nowait`: nothing here takes long."""
+        self._persist(order)
+        return True
+
+    async def persist(self, batch: Sequence[Persist]) -> None:
+        """See `Storage.persist`."""
+        for order in batch:
+            self._persist(order)
+
+    async def save_snapshot(self, mark: SnapshotMark, data: SnapshotData) -> None:
+        """See `Storage.save_snapshot`; here all of it is in memory."""
+        whole = data if isinstance(data, bytes) else await trio.to_thread.run_sync(b"".join, data)
+        self._keep(mark, whole)
+
+    async def receive_snapshot(self, mark: SnapshotMark) -> MemoryIncoming:
+        """See `Storage.receive_snapshot`."""
+        return MemoryIncoming(partial(self._keep, mark))
+
+    async def open_snapshot(self, mark: SnapshotMark) -> MemorySnapshot:
+        """See `Storage.open_snapshot`."""
+        try:
+            return MemorySnapshot(self._snapshots[mark.index, mark.term])
+        except KeyError:
+            raise StorageError(f"no snapshot was saved at index {mark.index}") from None
+
+    async def trim(self, order: Trim) -> None:
+        """See `Storage.trim`."""
+        if not self._replay.outline.overtook(order):
+            self._check_saved(order.mark)
+        self._replay.trim(order)
+        self._delete_replaced()
+
+    async def load_applied(self) -> bytes:
+        """See `Storage.load_applied`."""
+        return bytes(self._applied)
+
+    async def save_applied(self, record: bytes) -> None:
+        """See `Storage.save_applied`."""
+        self._applied = bytearray(record)
+
+    def note_applied(self, beginning: bytes) -> None:
+        """See `Storage.note_applied`."""
+        self._applied[: len(beginning)] = beginning
+
+    async def sync_applied(self) -> None:
+        """See `Storage.sync_applied`."""
+
+    async def close(self) -> None:
+        """See `Storage.close`; `load` opens it again."""
+
+    def _persist(self, order: Persist) -> None:
+        if order.reset is not None:
+            self._check_saved(order.reset)
+        self._replay.persist(order)
+        if order.reset is not None:
+            self._delete_replaced()
+
+    def _keep(self, mark: SnapshotMark, data: bytes) -> None:
+        self._snapshots[mark.index, mark.term] = data
+        active = self._replay.outline.mark
+        spare = sorted(self._snapshots.keys() - {(active.index, active.term)})
+        for key in spare[:-SPARE_SNAPSHOTS_MAX]:
+            del self._snapshots[key]
+
+    def _delete_replaced(self) -> None:
+        active = self._replay.outline.mark.index
+        for key in [key for key in self._snapshots if key[0] < active]:
+            del self._snapshots[key]
+
+    def _check_saved(self, mark: SnapshotMark) -> None:
+        if mark.index > 0 and (mark.index, mark.term) not in self._snapshots:
+            raise StorageError(f"the snapshot at index {mark.index} was not saved")

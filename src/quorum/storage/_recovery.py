@@ -1,0 +1,219 @@
+"""Read a journal's segments: the state that they hold, or an error that names the damage. No I/O.
+
+Segments are read in order. The first record of a segment is its *opening*: it names the server that
+owns the journal, and repeats the state at the end of the previous segments. It also continues the
+chain of records, so a segment that is missing, has lost its end or belongs to another journal is
+noticed. A crash can have torn a write only in the last segment: for each other segment, the opening
+of the next one proves which record was its last. `SegmentWriter.resume` erases a torn write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from attrs import define, field, frozen
+
+from quorum._core.effects import Persist
+from quorum._core.messages import Index, Members, NodeId
+from quorum.errors import CorruptJournal, UnsupportedFormat, WrongDirectory, how_to_rejoin
+from quorum.storage._record_bodies import VERSION, Body, Opening, format_version, unpack_body
+from quorum.storage._record_format import ChainEnd, Record, Tail, judge_tail, read_record
+from quorum.storage._replay import Replay
+from quorumkit._versions import check_format
+
+
+@frozen
+class Segment:
+    """One file of a journal."""
+
+    number: int
+    name: str
+    data: bytes
+
+
+@frozen
+class SegmentSummary:
+    """The facts about a segment that the journal needs after it has read it."""
+
+    number: int
+    last: Index
+    """The last index of the log when the segment was opened.
+
+    That entry is in an earlier segment.
+    """
+    size: int
+    """Bytes up to the end of the last record."""
+
+
+@frozen
+class LastRecord:
+    """The newest record of a journal. After a failed sync or a kill it may not be durable."""
+
+    start: int = 0
+    """Its offset in the last segment."""
+    data: bytes = b""
+    file_size: int = 0
+    """The present size of that segment's file."""
+
+
+@define
+class Recovery:
+    """The result of reading a journal."""
+
+    replay: Replay
+    founded: Members = field(factory=Members)
+    """The members that the cluster was bootstrapped with; none if this server joined later."""
+    chain_end: ChainEnd = field(factory=ChainEnd)
+    segments: list[SegmentSummary] = field(factory=list)
+    last_record: LastRecord = field(factory=LastRecord)
+    file_size: int = 0
+    """The last segment's file had at least this size when its last record was written."""
+    records: int = 0
+    dropped: int = 0
+    """Bytes of a torn write at the end. It was never acknowledged and is not part of the state."""
+
+
+def recover(
+    segments: Iterable[Segment], *, node: NodeId, cluster: str, directory: str = "DIRECTORY"
+) -> Recovery:
+    """Read a journal from its first existing segment to its last one.
+
+    `directory` appears in the text of errors. Raise `WrongDirectory` if the journal belongs to
+    another server, `UnsupportedFormat` if to another release, and `CorruptJournal` if it is
+    damaged.
+    """
+    recovery = Recovery(Replay())
+    try:
+        _recover(recovery, segments, node=node, cluster=cluster)
+    except CorruptJournal as error:
+        intact = recovery.replay.outline.last if recovery.segments else None
+        damage = error.file, error.offset, error.what
+        raise corrupt(*damage, intact=intact, directory=directory) from error.__cause__
+    return recovery
+
+
+def _recover(
+    recovery: Recovery, segments: Iterable[Segment], *, node: NodeId, cluster: str
+) -> None:
+    final: Segment | None = None
+    for segment in segments:
+        record, opening = _read_opening(segment, recovery)
+        _check_owner(segment, opening, node=node, cluster=cluster)
+        if not recovery.segments:
+            recovery.replay, recovery.founded = Replay(opening.outline), opening.founded
+        elif opening.outline != recovery.replay.outline:
+            raise corrupt(
+                segment.name, 0, "its opening does not match the previous segment's state"
+            )
+        elif opening.founded != recovery.founded:
+            raise corrupt(segment.name, 0, "its cluster was bootstrapped with other members")
+        last_index = opening.outline.last
+        last = _replay(segment, record, recovery)
+        recovery.segments.append(SegmentSummary(segment.number, last_index, last.stop))
+        start, stop, size = last.start, last.stop, len(segment.data)
+        recovery.last_record = LastRecord(start, segment.data[start:stop], size)
+        final = segment
+    if final is not None:
+        _check_tail(final, recovery)
+
+
+def chained_records(data: bytes, start: int, chain_end: ChainEnd) -> Iterator[Record]:
+    """Yield the records of a segment from `start` on, as long as they continue the chain."""
+    while (record := read_record(data, start)) is not None and record.continues(chain_end):
+        yield record
+        start, chain_end = record.stop, record.chain_end
+
+
+def corrupt(
+    name: str, offset: int, what: str, *, intact: Index | None = None, directory: str = "DIRECTORY"
+) -> CorruptJournal:
+    """Return the error for damage at this place; its text says what is lost and what to do."""
+    lost = (
+        "It is unknown how much is lost"
+        if intact is None
+        else f"Entries up to {intact} can be read; later entries and votes are lost on this server"
+    )
+    error = CorruptJournal(
+        f"{name} is damaged at byte {offset}: {what}. {lost}. {how_to_rejoin(directory)}"
+    )
+    error.file, error.offset, error.what, error.intact = name, offset, what, intact
+    return error
+
+
+def check_journal_format(name: str, record: Record) -> None:
+    """Raise `UnsupportedFormat` if this record opens a segment of another release's format."""
+    check_format(format_version(record.body), VERSION, file=name, error=UnsupportedFormat)
+
+
+def parse(name: str, record: Record) -> Body:
+    """Return the content of a record; raise `CorruptJournal` if it has no valid content."""
+    try:
+        return unpack_body(record.body)
+    except ValueError as error:
+        check_journal_format(name, record)
+        raise corrupt(name, record.start, str(error)) from error
+
+
+def _read_opening(segment: Segment, recovery: Recovery) -> tuple[Record, Opening]:
+    record = read_record(segment.data, 0)
+    if record is None:
+        raise corrupt(segment.name, 0, "it does not begin with a whole record")
+    opening = parse(segment.name, record)
+    if not isinstance(opening, Opening):
+        raise corrupt(segment.name, 0, "it does not begin with an opening")
+    if recovery.segments:
+        before = recovery.segments[-1]
+        if segment.number != before.number + 1:
+            raise corrupt(segment.name, 0, f"segment {before.number + 1} before it is missing")
+        if not record.continues(recovery.chain_end):
+            raise corrupt(segment.name, 0, f"it does not go on where segment {before.number} ends")
+    return record, opening
+
+
+def _check_owner(segment: Segment, opening: Opening, *, node: NodeId, cluster: str) -> None:
+    if (opening.node, opening.cluster) != (node, cluster):
+        remedy = "correct the directory or the name"
+        if opening.node == node:
+            remedy += (
+                f". A replicated class gives its name to the cluster, so if you have renamed the "
+                f"class, keep the cluster's name with the setting `cluster={opening.cluster!r}`"
+            )
+        raise WrongDirectory(
+            f"{segment.name} belongs to server {opening.node!r} of cluster {opening.cluster!r}, "
+            f"not to {node!r} of {cluster!r}: {remedy}"
+        )
+
+
+def _replay(segment: Segment, opening: Record, recovery: Recovery) -> Record:
+    """Replay the records after the opening; return the last record of the segment."""
+    last = opening
+    recovery.records += 1
+    for record in chained_records(segment.data, opening.stop, opening.chain_end):
+        body = parse(segment.name, record)
+        if isinstance(body, Opening):
+            raise corrupt(segment.name, record.start, "an opening in the middle of a segment")
+        try:
+            for order in body.orders:
+                if isinstance(order, Persist):
+                    recovery.replay.persist(order)
+                else:
+                    recovery.replay.trim(order)
+        except ValueError as error:
+            raise corrupt(segment.name, record.start, str(error)) from error
+        last = record
+        recovery.records += 1
+    recovery.chain_end, recovery.file_size = last.chain_end, last.file_size
+    return last
+
+
+def _check_tail(final: Segment, recovery: Recovery) -> None:
+    """Check the bytes after the last record of the last segment."""
+    stop = recovery.segments[-1].size
+    if len(final.data) < recovery.file_size:
+        what = f"it had {recovery.file_size} bytes or more; it was cut, or a later file is missing"
+        raise corrupt(final.name, len(final.data), what)
+    tail = judge_tail(final.data, stop, recovery.chain_end)
+    if tail is Tail.DAMAGED:
+        raise corrupt(final.name, stop, tail.value)
+    if tail is Tail.TORN:
+        recovery.dropped = len(final.data.rstrip(b"\0")) - stop

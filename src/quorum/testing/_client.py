@@ -1,0 +1,129 @@
+"""The client of a simulated cluster that each workload gets."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
+from contextlib import asynccontextmanager
+from copy import deepcopy
+from math import inf
+from random import Random
+from typing import Any, Final, Generic, TypeVar
+
+import trio
+
+from quorum._core.messages import NodeId
+from quorum._replica.replica import Replica
+from quorum._trio.server import Server
+from quorum.errors import Indeterminate, NotLeader, QuorumError, Stopped, Unavailable
+from quorum.testing._history import History
+from quorum.testing._simulated_cluster import SimulatedCluster
+
+M = TypeVar("M")
+T = TypeVar("T")
+
+PATIENCE: Final = 3
+"""Election timeouts for which `Client.propose` and `Client.read` wait for an answer."""
+
+
+class Client(Generic[M]):
+    """The argument of a workload of `simulate`.
+
+    A workload may use everything in trio between its calls, except sockets, because time is
+    virtual.
+    """
+
+    def __init__(self, name: str, cluster: SimulatedCluster, history: History) -> None:
+        self.name = name
+        """The client's name: `c1`, `c2` and so on."""
+        self.random: Random = cluster.run.draw_random()
+        """The only source of randomness for workloads, so that the seed determines the run."""
+        self.notes: dict[Any, Any] = history.notes
+        """Values that all clients of this run share; empty at first, and a missing one is 0."""
+        self._cluster, self._history = cluster, history
+        self._replica: Replica[M] | None = None
+        self._next: NodeId | None = None
+        """The server that answered the last request, or the leader that it named."""
+
+    @property
+    def replica(self) -> Replica[M]:
+        """The replicated object (see `open_replica`) at one server.
+
+        Each repetition of the workload runs in the process of a random server, and is cancelled
+        when that crashes.
+        """
+        if self._replica is None:
+            raise TypeError("a `StateMachine` has no replica: use `client.propose` and `read`")
+        return self._replica
+
+    async def propose(self, command: bytes) -> Any:
+        """Try once to have a command applied, with the result and the errors of `Server.propose`.
+
+        It asks the server that seems to lead. `Indeterminate` may also mean that there was no
+        answer in time. This method can be given to `open_session`.
+        """
+        unanswered = Indeterminate("there was no answer in time")
+        async with self._asking(unanswered) as server:
+            return await server.propose(command)
+
+    async def read(self, look: Callable[[M], T], *, lease: bool = False, max_age: float = 0.0) -> T:
+        """Pass a read barrier at a server, and return the result of `look` for the machine there.
+
+        The result is copied. See `Server.read_barrier` for `lease`, `max_age` and the errors.
+        """
+        if self.random.random() < 0.5:
+            self._next = None
+        async with self._asking(Unavailable("there was no answer in time: ask again")) as server:
+            await server.read_barrier(lease=lease, max_age=max_age)
+            result: T = deepcopy(self._cluster.look(server.id, look))
+        return result
+
+    def unique(self) -> int:
+        """Return a number that is unique in this run, for example as a value to `put`."""
+        return next(self._history.numbers)
+
+    async def put(self, key: Hashable, value: Hashable, call: Awaitable[T]) -> T:
+        """Await a call that stores a value under a key, and record it in the history.
+
+        The run fails if the history is not linearizable: if no order of the calls, each at one
+        moment between its start and its end, explains the values that `get` returned. Keys hold
+        None at first. Record either all accesses to a key or none.
+        """
+        return await self._history.put(self.name, key, value, call)
+
+    async def get(self, key: Hashable, call: Awaitable[T]) -> T:
+        """Await a call that returns the value under a key, and record it; see `put`."""
+        return await self._history.get(self.name, key, call)
+
+    @asynccontextmanager
+    async def _asking(self, unanswered: QuorumError) -> AsyncIterator[Server]:
+        """Yield the server for one request, which travels over the network, as its answer does."""
+        cluster, network = self._cluster, self._cluster.network
+        name = self._next or self.random.choice(cluster.members.voters)
+        await trio.sleep(network.delay)
+        self._next = None
+        if name not in cluster.servers:
+            raise Stopped(f"{name} is down: ask another server", in_doubt=False)
+        with trio.move_on_after(PATIENCE * cluster.config.election_timeout) as wait:
+            try:
+                yield cluster.servers[name]
+            except NotLeader as error:
+                self._next = error.leader
+                raise
+            await trio.sleep(inf if network.loses() else network.delay)
+        if wait.cancelled_caught:
+            raise unanswered
+        self._next = name
+
+
+async def work_once(client: Client[M], workload: Callable[[Client[M]], Awaitable[object]]) -> None:
+    """Run one repetition of a workload; that of a replicated object in the process of a server."""
+    cluster = client._cluster  # noqa: SLF001 - not a method, because it is not public
+    if not cluster.has_replicas:
+        await cluster.run.call(lambda: workload(client))
+        return
+    if not cluster.servers:
+        raise Stopped("all servers are down", in_doubt=False)
+    name = client.random.choice(list(cluster.servers))
+    client._replica = cluster.replicas[name]  # noqa: SLF001
+    with cluster.in_process_of(name):
+        await cluster.run.call(lambda: workload(client))

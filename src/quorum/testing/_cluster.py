@@ -1,0 +1,214 @@
+"""Runs real servers in one process, for tests of applications that stop and disconnect them.
+
+    async def test_my_application(autojump_clock):
+        async with open_cluster(Counter) as cluster:
+            leader = await cluster.leader()
+            await leader.propose(b"1")
+            await cluster.stop(leader.id)
+            await (await cluster.leader()).propose(b"2")
+
+These are the servers of `open_server`, connected by a `MemoryNetwork`. With trio's `MockClock`
+(pytest-trio: `autojump_clock`) their timeouts take no time. Use `simulate` to find faults that
+happen once in a thousand runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from copy import deepcopy
+from random import Random
+from typing import Any, Generic, TypeVar
+
+import trio
+from attrs import define, field
+
+from quorum._config import Config
+from quorum._core.messages import Members, NodeId
+from quorum._machine.state_machine import StateMachine
+from quorum._replica.replica import Replica, open_replica
+from quorum._trio.server import Server, open_server
+from quorum.errors import MachineFailed
+from quorum.net._link import Link
+from quorum.net._memory import MemoryNetwork
+from quorum.storage import Storage
+from quorum.storage._memory_storage import MemoryStorage
+from quorum.testing._determinism import CAUSES
+
+M = TypeVar("M")
+
+LOOK_SECONDS = 0.01
+"""The polling interval in seconds, for state changes that have no event."""
+
+COMPARISON_TIMEOUTS = 6
+"""Election timeouts that `open_cluster` waits at its end for the comparison of the replicas."""
+
+
+@define
+class Cluster(Generic[M]):
+    """Servers that can be started and stopped one by one. Made by `open_cluster`."""
+
+    nursery: trio.Nursery
+    make_machine: Callable[[], M]
+    members: Members
+    """The members with which the cluster is bootstrapped."""
+    config: Config = field(factory=Config)
+    network: MemoryNetwork = field(factory=MemoryNetwork)
+    """The network of the servers, which can be slow, lossy or disconnected."""
+    make_storage: Callable[[NodeId], Storage] | None = None
+    """Makes the storage for each start of a server; None: one in memory, which it keeps."""
+    make_link: Callable[[NodeId], Link] | None = None
+    """Makes the link for each start of a server; None: one of `network`."""
+    make_random: Callable[[NodeId], Random] = Random
+    """Makes the random numbers for each start of a server."""
+    servers: dict[NodeId, Server] = field(factory=dict)
+    """The running servers, by name."""
+    replicas: dict[NodeId, Replica[M]] = field(factory=dict)
+    """The replicas of the running servers, if `make_machine` makes an object with commands."""
+    machines: dict[NodeId, M] = field(factory=dict)
+    """The state machine, or object with commands, of each server's latest start."""
+    storages: dict[NodeId, Storage] = field(factory=dict)
+    links: dict[NodeId, Link] = field(factory=dict)
+    failure: Exception | None = None
+    """The error that ended the cluster."""
+    _scopes: dict[NodeId, trio.CancelScope] = field(factory=dict)
+    _ended: dict[NodeId, trio.Event] = field(factory=dict)
+
+    async def start(self, *names: NodeId, members: Members | None = None) -> None:
+        """Start these servers, or all founding ones. A restarted server keeps its storage.
+
+        Start a server that will be added later with `members=Members()`.
+        """
+        for name in names or self.members.voters:
+            self._prepare(name, self.members if members is None else members)
+            self.servers[name] = await self.nursery.start(self._serve, name)
+
+    def _prepare(self, name: NodeId, members: Members) -> None:
+        self.machines[name] = self.make_machine()
+        if self.make_storage is not None:
+            self.storages[name] = self.make_storage(name)
+        elif name not in self.storages:
+            self.storages[name] = MemoryStorage(members=members)
+        make_link = self.make_link or self.network.link
+        self.links[name] = make_link(name)
+
+    async def _serve(self, name: NodeId, *, task_status: trio.TaskStatus[Server]) -> None:
+        self._ended[name] = trio.Event()
+        try:
+            with trio.CancelScope() as self._scopes[name]:
+                async with self._open(name) as server:
+                    task_status.started(server)
+                    await trio.sleep_forever()
+        except Exception as error:  # noqa: BLE001 - raised by `open_cluster`, unless expected
+            self.failed(name, error)
+        finally:
+            self.servers.pop(name, None)
+            self.replicas.pop(name, None)
+            self._ended[name].set()
+
+    @asynccontextmanager
+    async def _open(self, name: NodeId) -> AsyncIterator[Server]:
+        machine: Any = self.machines[name]
+        common: dict[str, Any] = {
+            "storage": self.storages[name],
+            "links": self.links[name],
+            "config": self.config,
+            "random": self.make_random(name),
+        }
+        if isinstance(machine, StateMachine):
+            async with open_server(name, machine, **common) as server:
+                yield server
+        else:
+            async with open_replica(name, machine, check=1, **common) as replica:
+                self.replicas[name] = replica
+                yield replica.server
+
+    def failed(self, name: NodeId, error: Exception) -> None:
+        """Handle a server's error by ending the whole cluster. Subclasses may override this."""
+        del name
+        self.failure = self.failure or error
+        self.nursery.cancel_scope.cancel()
+
+    async def stop(self, name: NodeId) -> None:
+        """Stop a server; only its storage remains."""
+        self._scopes[name].cancel()
+        await self.wait_ended(name)
+
+    async def wait_ended(self, name: NodeId) -> None:
+        """Wait until a server has stopped, for whatever reason."""
+        await self._ended[name].wait()
+
+    async def leader(self, *, among: Sequence[NodeId] = ()) -> Server:
+        """Wait until one of these servers, or of all running ones, leads and accepts commands."""
+        while True:
+            for name in among or tuple(self.servers):
+                server = self.servers[name]
+                if server.is_leader and server.applied_index == server.statistics().last_index:
+                    return server
+            await trio.sleep(LOOK_SECONDS)
+
+    def followers(self, leader: Server) -> list[Server]:
+        """Return all running servers except this one."""
+        return [server for server in self.servers.values() if server is not leader]
+
+    async def settle(self) -> list[M]:
+        """Wait until all running servers have applied the same entries; return their machines.
+
+        Objects with commands are copied.
+        """
+        while len({server.applied_index for server in self.servers.values()}) > 1:  # noqa: ASYNC110
+            await trio.sleep(LOOK_SECONDS)
+        return [
+            deepcopy(self.replicas[name]._state)  # noqa: SLF001 - also if it differs
+            if name in self.replicas
+            else self.machines[name]
+            for name in self.servers
+        ]
+
+
+async def _check_replicas(cluster: Cluster[Any]) -> None:
+    """Give the replicas time to compare their last states; raise `MachineFailed` if they differ."""
+    servers = [replica.server for replica in cluster.replicas.values()]
+    goal = min((server.applied_index for server in servers), default=0)
+    with trio.move_on_after(COMPARISON_TIMEOUTS * cluster.config.election_timeout):
+        while len(servers) > 1:
+            found = [server.statistics() for server in servers]
+            for each in found:
+                if (difference := each.last_difference) is not None:
+                    start = f"They were equal before entry {difference.first}"
+                    raise MachineFailed(f"{each.id} reports that {difference}. {start}: {CAUSES}")
+            if all(each.compared >= goal for each in found):
+                return
+            await trio.sleep(LOOK_SECONDS)
+
+
+@asynccontextmanager
+async def open_cluster(
+    machine: Callable[[], M],
+    *,
+    names: Sequence[NodeId] = ("n1", "n2", "n3"),
+    config: Config = Config(),  # noqa: B008 - a frozen value
+    network: MemoryNetwork | None = None,
+) -> AsyncIterator[Cluster[M]]:
+    """Run servers with these names for as long as the `async with` block.
+
+    `machine` makes an empty state machine for each start of a server, or a new object with
+    commands. With the latter there are `Cluster.replicas`, and all states are compared after each
+    command: if they differ at the end, the block raises `MachineFailed`. `network` may be slow or
+    lossy from the beginning. A server that fails ends the block with its error.
+    """
+    problem: Exception | None = None
+    async with trio.open_nursery() as nursery:
+        members = Members(voters=tuple(names))
+        cluster = Cluster(nursery, machine, members, config, network or MemoryNetwork())
+        try:
+            await cluster.start()
+            yield cluster
+            await _check_replicas(cluster)
+        except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
+            problem = error
+        nursery.cancel_scope.cancel()
+    if cluster.failure is not None:
+        raise cluster.failure from problem
+    if problem is not None:
+        raise problem

@@ -1,0 +1,106 @@
+"""`check_machine`: tests whether a state machine is deterministic, in two processes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
+from hashlib import blake2b
+from multiprocessing import get_context
+from typing import Final
+
+from quorum._core.messages import Entries
+from quorum._machine.result_codec import encode
+from quorum._machine.state_machine import (
+    OnDisk,
+    StateMachine,
+    restore_bytes,
+    snapshot_bytes,
+)
+from quorum.errors import MachineFailed
+
+HASH_SEED: Final = "PYTHONHASHSEED"
+
+CAUSES: Final = (
+    "the machine is not deterministic. Look for a clock (use the entry's stamp, or a `Moment`), "
+    "for `random`, for the order of a set (use `sorted`), and for state that no snapshot has (an "
+    "attribute that is no field)"
+)
+"""The advice in the error message when replicas diverge."""
+
+
+def opened(machine: StateMachine) -> StateMachine:
+    """Return a machine. If it is `OnDisk`, open it first, without a directory."""
+    if isinstance(machine, OnDisk):
+        machine.open(None)
+    return machine
+
+
+def state_bytes(machine: StateMachine) -> bytes:
+    """Return bytes that are equal for equal states. The files of a machine on disk are not."""
+    if isinstance(machine, OnDisk) and machine.has_digest:
+        data = machine.state_digest()
+        return data if isinstance(data, bytes) else b"".join(data)
+    return snapshot_bytes(machine)
+
+
+def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -> None:
+    """Raise `MachineFailed` if two processes apply the same commands with different results.
+
+    Sets of text have different orders in the two processes, and one of them restores a snapshot
+    before each command. The error names the first command after which they differ. This takes about
+    a second.
+
+    Args:
+        make: makes an empty state machine. Other processes must be able to import it: a class or a
+            function at the top of a module, or a `functools.partial` of one.
+        commands: applied in this order.
+
+    """
+    spawn = get_context("spawn")
+    with ProcessPoolExecutor(1, spawn) as one, ProcessPoolExecutor(1, spawn) as other:
+        running = []
+        for seed, pool in enumerate((one, other), 1):
+            with _hash_seed(seed):
+                running.append(pool.submit(_digests, make, commands, snapshots=seed == 2))
+        results = [future.result() for future in running]
+    for command, *digests in zip(commands, *results, strict=True):
+        if digests[0] != digests[1]:
+            raise MachineFailed(f"after {command[:100]!r} two replicas differ: {CAUSES}")
+
+
+def _digests(
+    make: Callable[[], StateMachine], commands: Sequence[bytes], *, snapshots: bool
+) -> list[bytes]:
+    """Return the digest of state and result after each command."""
+    machine, digests = opened(make()), []
+    for index, command in enumerate(commands, 1):
+        if snapshots:
+            data, machine = snapshot_bytes(machine), opened(make())
+            restore_bytes(machine, data)
+        (result,) = machine.apply(Entries(index, (1,), (1000 * index,), b"\x00", (command,)))
+        digests.append(_digest(machine, result))
+    return digests
+
+
+def _digest(machine: StateMachine, result: object) -> bytes:
+    """Return a short hash of the state and of those results that are plain values."""
+    try:
+        told = encode(result, bytes_max=1 << 30)
+    except ValueError:
+        told = b""
+    return blake2b(state_bytes(machine) + told, digest_size=8).digest()
+
+
+@contextmanager
+def _hash_seed(seed: int) -> Iterator[None]:
+    """Let processes that are started in this block hash text with this seed."""
+    before = os.environ.get(HASH_SEED)
+    os.environ[HASH_SEED] = str(seed)
+    try:
+        yield
+    finally:
+        del os.environ[HASH_SEED]
+        if before is not None:
+            os.environ[HASH_SEED] = before

@@ -1,0 +1,134 @@
+"""The history of a simulated run: all values that clients put and got, and its check.
+
+A store is linearizable if each `put` and `get` seems to happen at one moment between its call and
+its return. `quorum.testing._linearizability` searches for such an order. This module
+models keys that hold the value that was put last, and describes a history without such an order.
+
+Calls and returns are ordered by sequence numbers, not by their times: virtual time stands still
+while a client computes, so its write and its next read may have the same time.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Awaitable, Hashable, Iterable, Iterator
+from itertools import count
+from math import inf
+from typing import Any, TypeVar
+
+import trio
+from attrs import define, evolve, field, frozen
+
+from quorum.testing._linearizability import TooHard, Values, explained
+
+T = TypeVar("T", bound=Hashable)
+
+SHOWN_MAX = 6
+"""Accesses that the description of a violation shows, besides those with the same value."""
+
+
+@frozen
+class Access:
+    """A put or a get of one key, which holds None at first."""
+
+    client: str
+    key: Hashable
+    value: Hashable
+    """The value that was put, or that was returned."""
+    put: bool
+    invoked: float
+    """Sequence number of the call."""
+    invoked_at: float
+    """Virtual time of the call, in seconds."""
+    returned: float = inf
+    """Sequence number of the return; infinite if the outcome is unknown."""
+    returned_at: float = inf
+    """Virtual time of the return, in seconds."""
+
+    def after(self, state: Values) -> Values | None:
+        """See `quorum.testing._linearizability.Timed`."""
+        return (self.value,) if self.put or state == (self.value,) else None
+
+    def __str__(self) -> str:
+        verb = "put" if self.put else "got"
+        end = "no answer" if self.returned == inf else f"{self.returned_at:.4f}"
+        return f"{self.invoked_at:9.4f} to {end:<9}  {self.client} {verb} {self.value!r}"
+
+
+@define
+class History:
+    """All values that the clients of one run put, got and noted."""
+
+    notes: dict[str, Any] = field(factory=lambda: defaultdict(int))
+    """See `Client.notes`."""
+    numbers: Iterator[int] = field(factory=lambda: count(1))
+    """See `Client.unique`."""
+    accesses: dict[Hashable, list[Access]] = field(factory=dict)
+    """The accesses to each key."""
+    _order: Iterator[int] = field(factory=count, init=False)
+    """Sequence numbers of calls and returns."""
+
+    async def put(self, client: str, key: Hashable, value: Hashable, call: Awaitable[T]) -> T:
+        """Await the call, which puts this value.
+
+        Until it returns, and for ever if it raises, its outcome is unknown: an error that says that
+        nothing was written may speak of the last attempt only.
+        """
+        access = Access(client, key, value, True, next(self._order), trio.current_time())
+        accesses = self.accesses.setdefault(key, [])
+        accesses.append(access)
+        result = await call
+        accesses[accesses.index(access)] = self._returned(access)
+        return result
+
+    async def get(self, client: str, key: Hashable, call: Awaitable[T]) -> T:
+        """Await the call, which gets the present value."""
+        invoked, invoked_at = next(self._order), trio.current_time()
+        value = await call
+        access = Access(client, key, value, False, invoked, invoked_at)
+        self.accesses.setdefault(key, []).append(self._returned(access))
+        return value
+
+    def _returned(self, access: Access) -> Access:
+        return evolve(access, returned=next(self._order), returned_at=trio.current_time())
+
+    def violation(self) -> str | None:
+        """Describe the first key for which no order explains what the clients saw, if any."""
+        for key, accesses in self.accesses.items():
+            if unexplained(accesses):
+                return _describe(key, accesses)
+        return None
+
+
+def unexplained(history: Iterable[Access]) -> bool:
+    """Return True if no order explains the accesses to one key; False if that is undecided."""
+    everything = list(history)
+    # A put of unknown outcome whose value was never returned need not have happened.
+    got = {each.value for each in everything if not each.put}
+    seen = [one for one in everything if one.returned < inf or one.value in got]
+    try:
+        return not explained(seen, (None,))
+    except TooHard:
+        return False
+
+
+def _describe(key: Hashable, accesses: list[Access]) -> str:
+    """Return the first access that no order explains, and some accesses before it."""
+
+    def until(moment: float) -> list[Access]:
+        """Return the accesses as they were known at a moment: later returns are still open."""
+        begun = [one for one in accesses if one.invoked <= moment]
+        return [
+            one if one.returned <= moment else evolve(one, returned=inf)
+            for one in begun
+            if one.put or one.returned <= moment
+        ]
+
+    moments = sorted({one.returned for one in accesses if one.returned < inf})
+    first = moments[bisect_left(moments, 1, key=lambda moment: unexplained(until(moment)))]
+    *before, last = sorted(until(first), key=lambda one: (one.returned == first, one.invoked))
+    recent = before[-SHOWN_MAX:]
+    shown = [one for one in before if one.value == last.value or one in recent]
+    lines = "\n".join(f"    {one}" for one in [*shown, last])
+    return f"no order of the calls explains the last of these, about {key!r}:\n{lines}"

@@ -1,0 +1,207 @@
+"""`simulate`: runs a state machine and its clients on real servers, under faults from a seed."""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import trio
+from attrs import frozen
+
+from quorum._config import Config, tuned
+from quorum._core.messages import Members
+from quorum._machine.sessions import Sessions
+from quorum._machine.state_machine import OnDisk, StateMachine, check_usable
+from quorum._objects.replicated_object import Replicated, with_sessions
+from quorum._replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
+from quorum.batteries import LeaseLost
+from quorum.errors import ProposalError, SessionExpired, Stopped
+from quorum.net._memory import MemoryNetwork
+from quorum.testing._client import Client, work_once
+from quorum.testing._determinism import opened
+from quorum.testing._history import History
+from quorum.testing._reference import Reference, without_sessions
+from quorum.testing._simulated_cluster import SimulatedCluster
+from quorumkit._nursery import background_tasks
+from quorumkit._simulation.faults import disturb
+from quorumkit._simulation.run import Run, describe, objection
+from quorumkit._simulation.seeds import require_valid, run_seeds
+
+M = TypeVar("M")
+
+EXPECTED: Final = (ProposalError, SessionExpired, Stopped, LeaseLost)
+"""The errors that a correct call may raise because of a fault."""
+
+CONFIG: Final = Config(heartbeat=0.1)
+"""The default settings. Fewer heartbeats make a run cheaper."""
+
+FAULT_TIMEOUTS: Final = 20
+"""Election timeouts for which the faults last, by default."""
+
+CALM_TIMEOUTS: Final = 4
+"""Election timeouts for which workloads are still repeated after the faults."""
+
+FINISH_TIMEOUTS: Final = 60
+"""Election timeouts that workloads get to end after the faults."""
+
+
+def simulate(
+    machine: Callable[[], M],
+    *,
+    workload: Callable[[Client[M]], Awaitable[object]],
+    invariant: Callable[[M], object] | None = None,
+    outcome: Callable[[Sequence[M], dict[Any, Any]], object] | None = None,
+    seeds: Iterable[int] = range(10),
+    seconds: float | None = None,
+    servers: int = 3,
+    clients: int = 3,
+    config: Config = CONFIG,
+) -> Counter[str]:
+    """Run a state machine and its clients on servers that crash, and are partitioned.
+
+    The servers are those of production, on a network in memory and in virtual time. Every replica
+    must give the same results, and reach the same states, as a state machine that is fed each
+    command once. After the faults all servers must catch up. A seed determines its whole run, as
+    long as machine and workload use no clock, no randomness of their own, and no order of sets.
+
+    Args:
+        machine: makes an empty `StateMachine`, or a new object with commands (see `open_replica`);
+            called for every start of a server.
+        workload: one round of the work of a client, which is repeated. It raises (`assert`) if a
+            result is impossible. `ProposalError`, `SessionExpired`, `Stopped`, `LeaseLost` and
+            `trio.TooSlowError` only end one repetition, also if they come from a nursery.
+        invariant: called with the machine or the object after every command and every restored
+            snapshot; raises or returns False if the state is impossible.
+        outcome: called at the end of each run with the machines or objects of all servers, and the
+            notes of the clients (`Client.notes`); raises or returns False if they are wrong.
+        seeds: one run each. `SIMULATE_SEED` in the environment replaces them.
+        seconds: virtual seconds of faults in each run; None: 20 election timeouts. If anything in
+            the state expires, give several times its time to live.
+        servers: the number of servers.
+        clients: the number of clients.
+        config: the settings of the servers, except that snapshots are always frequent.
+
+    Returns:
+        The numbers of `runs`; of `completed`, `interrupted` and `unfinished` workloads; of
+        `crashes`, `restarts`, `partitions`, `losses` and `repairs` of the network; of successful
+        `commands`, and of `restores`.
+
+    Raises:
+        SimulationFailed: the run of a seed failed, and no further one was begun; or no workload
+            was completed in any run.
+        ConfigError: no server could run this machine.
+
+    """
+    duration = FAULT_TIMEOUTS * config.election_timeout if seconds is None else seconds
+    require_valid(seconds=duration, servers=servers, clients=clients)
+    if inspect.iscoroutinefunction(invariant):
+        raise TypeError("the invariant is called between two commands: define it with `def`")
+    with _reference_machine(machine) as sample:
+        own = without_sessions(sample)
+    refusals: list[str] = []
+    plan = _Plan(
+        machine, workload, invariant, outcome, duration, servers, clients, config, refusals
+    )
+    counts = run_seeds(plan.play, seeds, expected=EXPECTED)
+    if not counts["commands"]:
+        last = f"; the last one failed with {refusals[-1]}" if refusals else ""
+        warnings.warn(f"no command succeeded in any run, so little was tested{last}", stacklevel=2)
+    if seconds is None and isinstance(own, Replicated) and own.uses_moments:
+        warnings.warn(
+            f"{type(own.state).__name__} has commands that take a Moment, but the faults of a run "
+            f"last for only {duration:g} s of virtual time: pass `seconds`, several times the "
+            f"longest time to live",
+            stacklevel=2,
+        )
+    return counts
+
+
+@frozen
+class _Plan:
+    """The arguments of `simulate`."""
+
+    machine: Callable[[], Any]
+    workload: Callable[[Client[Any]], Awaitable[object]]
+    invariant: Callable[[Any], object] | None
+    outcome: Callable[[Sequence[Any], dict[Any, Any]], object] | None
+    seconds: float
+    servers: int
+    clients: int
+    config: Config
+    refusals: list[str]
+    """Gets the reason of the last command of each run that failed."""
+
+    async def play(self, run: Run) -> None:
+        """Play the run of one seed."""
+        timeout, history = self.config.election_timeout, History()
+        with _reference_machine(self.machine) as machine:
+            reference = Reference(run, machine, self.invariant)
+            async with background_tasks() as nursery:
+                cluster = self._cluster(run, nursery, reference)
+                await cluster.start()
+                pause = timeout * run.random.choice((0.2, 0.5, 1.0))
+                for number in range(1, self.clients + 1):
+                    client: Client[Any] = Client(f"c{number}", cluster, history)
+                    work = partial(work_once, client, self.workload)
+                    nursery.start_soon(partial(run.repeat, work, pause=pause))
+                interval = timeout * run.random.choice((0.5, 1.0, 2.0))
+                names = cluster.members.voters
+                await disturb(run, cluster, names, seconds=self.seconds, interval=interval)
+                await trio.sleep(CALM_TIMEOUTS * timeout)
+                await run.finish(patience=FINISH_TIMEOUTS * timeout)
+                await self._judge(run, await cluster.converged(), history)
+        if reference.refusal:
+            self.refusals.append(reference.refusal)
+
+    def _cluster(self, run: Run, nursery: trio.Nursery, reference: Reference) -> SimulatedCluster:
+        config, random = self.config, run.random
+        config = tuned(
+            config,
+            snapshot_entries=random.choice((3, 10, 40)),
+            tail_entries=min(config.tail_entries, random.choice((0, 2, 10))),
+            fork=False,
+        )
+        delay = config.election_timeout * random.choice((0.003, 0.01, 0.03))
+        return SimulatedCluster(
+            nursery,
+            lambda: _with_sessions_if_plain(self.machine()),
+            Members(voters=tuple(f"n{number}" for number in range(1, self.servers + 1))),
+            config,
+            MemoryNetwork(delay=delay, random=run.draw_random()),
+            run=run,
+            reference=reference,
+        )
+
+    async def _judge(self, run: Run, states: Sequence[Any], history: History) -> None:
+        if violation := history.violation():
+            run.fail(f"Linearizability: {violation}")
+        elif self.outcome and (error := await objection(self.outcome, states, history.notes)):
+            run.fail(f"Outcome: {describe(error)}", error)
+
+
+def _with_sessions_if_plain(made: Any) -> Any:
+    """Give a `StateMachine` sessions, so that workloads can use `open_session`."""
+    if isinstance(made, StateMachine) and not isinstance(made, Sessions | OnDisk):
+        return Sessions(made)
+    return made
+
+
+@contextmanager
+def _reference_machine(make: Callable[[], Any]) -> Iterator[StateMachine]:
+    """Yield a state machine like the one that a server runs."""
+    made = make()
+    if all(hasattr(type(made), name) for name in ("apply", "snapshot", "restore")):
+        check_usable(made)  # it may have forgotten to inherit
+        machine = _with_sessions_if_plain(made)
+    else:
+        machine = with_sessions(made, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX)
+    try:
+        yield opened(machine)
+    finally:
+        if isinstance(machine, OnDisk):
+            machine.close()

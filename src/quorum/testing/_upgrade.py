@@ -1,0 +1,208 @@
+"""`check_upgrade`: tests whether two releases of a class can run in one cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import cbor2
+
+from quorum._core.messages import Entries
+from quorum._machine.state_machine import (
+    OnDisk,
+    StateMachine,
+    restore_bytes,
+    resume_version,
+    snapshot_bytes,
+    switch_version,
+)
+from quorum._objects.active_schema import STATE, result_key
+from quorum._objects.object_snapshot import plain_fields
+from quorum._objects.replicated_object import Replicated, with_sessions
+from quorum._objects.translation import Translator
+from quorum._objects.unions import TAG_PREFIX
+from quorum._replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
+from quorum._trio.backup_file import open_backup
+from quorum.errors import MachineFailed
+from quorum.testing._determinism import opened, state_bytes
+from quorum.testing._reference import without_sessions
+
+_REMOVED: Final = "was removed or renamed: declare that with `@former_fields`"
+
+_LOST: Final = {
+    "field": _REMOVED,
+    "required field": _REMOVED,
+    "member": "has lost a member of its enum or union: keep it",
+    "value": "has another value for a member of its enum: keep it, and add new members last",
+    "type": "has another type: keep it, and add a field or an argument for the new type",
+}
+"""The problem with each kind of `Difference` that only the old release has."""
+
+_GAINED: Final = {
+    "required field": "is new: give it a default that is the same each time",
+}
+"""The problem with each kind of `Difference` that only the new release has."""
+
+
+def check_upgrade(
+    old: Callable[[], Any],
+    new: Callable[[], Any],
+    commands: Sequence[bytes] = (),
+    *,
+    backup: str | Path | None = None,
+) -> None:
+    """Raise `MachineFailed` unless a rolling upgrade from `old` to `new` and its rollback are safe.
+
+        check_upgrade(v1.Shop, v2.Shop, [encode(v1.Shop.order, "pear")])
+
+    It compares the fields, commands, arguments and results of two classes, and lists each change
+    that a server would refuse for some stored data. Then both releases apply the commands. They
+    must give the same results and reach the same state, and each must restore the other's snapshot.
+    At last the new release migrates that state, and takes a snapshot of it.
+
+    A command whose effect has changed is found only if one of `commands` shows the change.
+
+    Args:
+        old: the class of the release that is running, or a function that makes an object of it. For
+            a `StateMachine` of your own only the commands can be checked.
+        new: the same for the release that is to be deployed.
+        commands: commands of the old release (see `quorum.lowlevel.encode`), applied in this order.
+        backup: a backup of the running cluster of a replicated object. The migrations are then
+            rehearsed on a copy of that state, too.
+
+    """
+    before, after = _machine(old), _machine(new)
+    problems = []
+    if after.version < before.version:
+        problems.append(f"the version is lower than {before.version}: keep declarations")
+    if (older := _object_of(before)) and (newer := _object_of(after)):
+        problems += dict.fromkeys(_unsafe_changes(older, newer))
+    if not problems:
+        try:
+            problems += _rehearse(old, new, commands)
+            if backup is not None:
+                _rehearse_on_backup(new, Path(backup))
+        except Exception as error:
+            raise MachineFailed(f"this upgrade is not safe: it fails with {error!r}") from error
+    if problems:
+        raise MachineFailed("\n- ".join(["this upgrade is not safe:", *problems]))
+
+
+def _machine(make: Callable[[], Any]) -> StateMachine:
+    made = make()
+    if hasattr(made, "apply") and hasattr(made, "restore"):
+        return opened(made)
+    sessions = with_sessions(made)
+    return opened(sessions) if isinstance(sessions, OnDisk) else sessions.machine
+
+
+def _object_of(machine: StateMachine) -> Replicated[Any] | None:
+    inner = without_sessions(machine)
+    return inner if isinstance(inner, Replicated) else None
+
+
+# Declarations.
+
+
+def _unsafe_changes(old: Replicated[Any], new: Replicated[Any]) -> Iterator[str]:
+    yield from _unsafe_types(old, new, STATE, "the state")
+    for name in sorted(old.command_names - new.command_names):
+        yield f"the command `{name}` was removed: that is safe only if nobody calls it any more"
+    for name in sorted(new.command_names):
+        yield from _unsafe_command(old, new, name)
+    for version, path, method in new.migrations:
+        if version <= old.version and (version, path) not in [each[:2] for each in old.migrations]:
+            yield f"{method.__qualname__} is new: write `@migration({old.version + 1})`"
+    for version, path, method in old.migrations:
+        if (version, path) not in [each[:2] for each in new.migrations]:
+            yield f"the migration {method.__qualname__} was removed: keep it"
+
+
+def _unsafe_command(old: Replicated[Any], new: Replicated[Any], name: str) -> Iterator[str]:
+    if name not in old.command_names:
+        return
+    yield from _unsafe_types(old, new, name, f"the arguments of `{name}`")
+    yield from _unsafe_types(old, new, result_key(name), f"the result of `{name}`")
+
+
+def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: str) -> Iterator[str]:
+    for source, target, problems in ((old, new, _LOST), (new, old, _GAINED)):
+        for found in Translator(source.schemas[key], target.schemas[key]).differences():
+            _, is_tag, name = found.place.rpartition(f".{TAG_PREFIX}")
+            if is_tag:
+                yield (
+                    f"`{name}` in {what} has gained or lost a twin with equal fields in its union, "
+                    f"or was renamed: keep its name, and give a new class a required field of its "
+                    f"own"
+                )
+            elif found.kind in problems:
+                place = f"`{found.place.removeprefix('.')}` in " if found.place else ""
+                yield f"{place}{what} {problems[found.kind]}"
+
+
+# Behaviour.
+
+
+def _rehearse(
+    old: Callable[[], Any], new: Callable[[], Any], commands: Sequence[bytes]
+) -> Iterator[str]:
+    """Run both releases at the version of the old one, and then upgrade the new one."""
+    before, after = _machine(old), _machine(new)
+    version = before.version
+    for machine in (before, after):
+        resume_version(machine, 1, 0)
+        switch_version(machine, 1, version, 0)
+        if (this := _object_of(machine)) and (older := _object_of(before)):
+            this.apply(Entries(1, (1,), (0,), b"\x00", (older.encode_schema(),)))
+    if not _are_alike(before, after, old, new):
+        yield "the releases begin with different states: change the state in a migration"
+        return
+    for index, command in enumerate(commands, 1):
+        entries = Entries(index, (1,), (1000 * index,), b"\x00", (command,))
+        results = [list(machine.apply(entries)) for machine in (before, after)]
+        if results[0] != results[1] or not _are_alike(before, after, old, new):
+            yield (
+                f"{command[:100]!r} has another result or effect: keep the old one below version "
+                f"{version + 1} (see `Moment.version`)"
+            )
+            return
+    switch_version(after, version, after.version, len(commands) + 1)
+    _restored(new, after.version, snapshot_bytes(after))
+
+
+def _rehearse_on_backup(new: Callable[[], Any], backup: Path) -> None:
+    limits = {"window_max": WINDOW_MAX, "result_bytes_max": RESULT_BYTES_MAX}
+    machine = opened(with_sessions(new(), **limits))
+    with open_backup(backup) as (mark, chunks):
+        resume_version(machine, mark.version, mark.index)
+        machine.restore_chunks(chunks)()
+    if rehearsal := machine.rehearsal(machine.version):
+        rehearsal()
+
+
+def _are_alike(
+    before: StateMachine, after: StateMachine, old: Callable[[], Any], new: Callable[[], Any]
+) -> bool:
+    """Return whether both states survive the other release, and are equal for the old one."""
+    version, ours = before.version, snapshot_bytes(before)
+    if (newer := _object_of(after)) and newer.schema and newer.schema.drops_values:
+        return bool(_restored(new, version, ours))  # the states differ by intention
+    if newer and _fields(after) != _fields(before):
+        return False
+    snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))
+    expected = state_bytes(_restored(old, version, ours))
+    return all(state_bytes(_restored(old, version, each)) == expected for each in snapshots)
+
+
+def _fields(machine: StateMachine) -> bytes:
+    """Return the state of an object, whether its release writes columns or translates a row."""
+    data = state_bytes(machine)
+    return data if isinstance(machine, OnDisk) else cbor2.dumps(plain_fields(data))
+
+
+def _restored(make: Callable[[], Any], version: int, snapshot: bytes) -> StateMachine:
+    machine = _machine(make)
+    resume_version(machine, version, 0)
+    restore_bytes(machine, snapshot)
+    return machine

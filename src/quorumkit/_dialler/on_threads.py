@@ -1,0 +1,106 @@
+"""Dialling with blocking sockets. Each attempt and each lookup has a short-lived thread."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import TypeVar
+
+from quorumkit._addresses import Address
+from quorumkit._dialler.policy import Attempt, Closable, DialError, Dialler, Lookup
+
+T = TypeVar("T", bound=Closable)
+R = TypeVar("R")
+
+
+def dial(
+    dialler: Dialler,
+    handshake: Callable[[socket.socket, Address], T],
+    *,
+    timeout: float = float("inf"),
+) -> T:
+    """Connect to one of the dialler's servers, and return the result of the handshake.
+
+    Args:
+        dialler: the servers, and what is known about them.
+        handshake: gets a new socket, whose timeout is that of an attempt, and the server as the
+            dialler was given it. Several may run at once, each in a thread. It closes the socket
+            if it fails after wrapping it in TLS. A result that comes too late is closed.
+        timeout: seconds after which the caller gives up.
+
+    Raises:
+        DialError: each address was tried once and none has answered, or the time is over.
+
+    """
+    changed, give_up_at = threading.Event(), time.monotonic() + timeout
+    race = dialler.race(time.monotonic(), changed.set)
+    running: dict[Attempt, Future[T]] = {}
+    for lookup in race.lookups:
+        start_lookup(lookup)
+    try:
+        while True:
+            changed.clear()
+            for ended in [attempt for attempt, result in running.items() if result.done()]:
+                try:
+                    result = running.pop(ended).result()
+                except Exception as error:  # noqa: BLE001 - the race raises unexpected ones
+                    race.failed(ended, error)
+                else:
+                    dialler.note_success(ended)
+                    return result
+            now = time.monotonic()
+            if attempt := race.advance(now):
+                running[attempt] = _start_attempt(attempt, handshake, dialler.seconds)
+                running[attempt].add_done_callback(lambda _result: changed.set())
+            if now >= give_up_at:
+                raise DialError(dialler.problems)
+            changed.wait(min(race.deadline, give_up_at) - now)
+    finally:
+        for loser in running.values():
+            loser.add_done_callback(_close)
+
+
+def start_lookup(lookup: Lookup) -> None:
+    """Answer a lookup in a thread that does not keep the program from ending."""
+
+    def look_up() -> list[str]:
+        found = socket.getaddrinfo(*lookup.server, type=socket.SOCK_STREAM)
+        return [str(entry[4][0]) for entry in found]
+
+    _start_thread(look_up, lookup.answer)
+
+
+def _start_attempt(
+    attempt: Attempt, handshake: Callable[[socket.socket, Address], T], seconds: float
+) -> Future[T]:
+    def connect() -> T:
+        connected = socket.create_connection(attempt.address, seconds)
+        try:
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            return handshake(connected, attempt.server)
+        except BaseException:
+            connected.close()
+            raise
+
+    return _start_thread(connect, Future())
+
+
+def _start_thread(function: Callable[[], R], result: Future[R]) -> Future[R]:
+    def run() -> None:
+        try:
+            result.set_result(function())
+        except Exception as error:  # noqa: BLE001 - whoever asks for the result gets it
+            result.set_exception(error)
+
+    threading.Thread(target=run, name="quorumkit dialler", daemon=True).start()
+    return result
+
+
+def _close(loser: Future[T]) -> None:
+    if loser.exception() is None:
+        with suppress(OSError):
+            loser.result().close()

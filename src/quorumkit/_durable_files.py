@@ -1,0 +1,53 @@
+"""Small files that survive a power cut."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from quorumkit._system import open_file, sync_directory, sync_file
+
+
+def check_replaceable(path: Path) -> None:
+    """Raise `OSError` for a link, a pipe or a device: renaming a file to it would destroy it."""
+    if path.is_symlink() or (path.exists() and not path.is_file()):
+        raise OSError(
+            f"{path} is a link, a directory, a pipe or a device: give the path of an ordinary file"
+        )
+
+
+def unfinished_path(path: Path) -> Path:
+    """Return a random name beside a file, so that no user's file and no other writer has it."""
+    return path.with_name(f"{path.name}.{os.urandom(6).hex()}.new")
+
+
+def write_durably(path: Path, data: bytes, *, mode: int = 0o644, shared: bool = False) -> None:
+    """Replace a file such that after a power cut it is the old one or the new one.
+
+    In a folder that is `shared` with other programs, the unfinished file has a random name. In our
+    own folders it has a fixed name, so that leftovers from crashes do not pile up. Then only one
+    writer may write the file at a time, and it should collect the data only once it is its turn.
+
+    Raises:
+        OSError: the file is the old one.
+
+    """
+    unfinished = unfinished_path(path) if shared else path.with_name(f"{path.name}.tmp")
+    try:
+        descriptor = open_file(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(data)
+            file.flush()
+            sync_file(file.fileno())
+        unfinished.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            unfinished.unlink()
+        raise
+    sync_directory(path.parent)
+
+
+def fixed_path(path: str | os.PathLike[str]) -> Path:
+    """Return a path that outlasts a change of the working directory, with `~` expanded."""
+    return Path(path).expanduser().absolute()

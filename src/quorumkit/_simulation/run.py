@@ -1,0 +1,226 @@
+"""The run of one seed: its workloads, its counts, and its first failure."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from random import Random
+from types import FrameType
+from typing import Final
+
+import trio
+import trio.testing
+from attrs import define, field, frozen
+
+from quorumkit._errors import first_error
+
+LIBRARIES: Final = (
+    "quorumkit",
+    "quorum",
+    "rumor",
+    "catalog",
+    "trio",
+    "outcome",
+    "asyncio",
+    "contextlib",
+    "_pytest",
+)
+"""An error message names the innermost line of code that is in none of these packages."""
+
+CHECK_SECONDS_MAX: Final = 900.0
+"""The virtual time for which a user's check may wait, such as for the expiry of a row."""
+
+
+@frozen
+class Failure:
+    """The reason for which a run has failed."""
+
+    text: str
+    time: float
+    """Seconds of virtual time since the run began."""
+    cause: BaseException | None
+
+
+@define
+class Run:
+    """The state that the cluster, the faults and the workloads of one seed share."""
+
+    seed: int
+    expected: tuple[type[Exception], ...]
+    """The errors that a correct call may raise because of a fault."""
+    random: Random
+    counts: Counter[str] = field(factory=Counter)
+    faults: list[str] = field(factory=list)
+    """The faults so far, one line for each."""
+    failure: Failure | None = None
+    interruption: Exception | None = None
+    """The latest expected error of a workload."""
+    waiting_at: str = ""
+    """The line at which a workload was waiting when `finish` cancelled it."""
+    is_stuck: bool = False
+    """True if `finish` had to cancel all workloads."""
+    scope: trio.CancelScope = field(factory=trio.CancelScope)
+    """Contains the whole run; a failure cancels it."""
+    _repeating: int = field(default=0, init=False)
+    """The number of tasks in `repeat`."""
+    _working: dict[trio.lowlevel.Task, trio.CancelScope] = field(factory=dict, init=False)
+    """The tasks that are in a workload."""
+    _is_ending: bool = field(default=False, init=False)
+    _cancelled_as: str = field(default="unfinished", init=False)
+    _outer_error: BaseException | None = field(factory=sys.exception, init=False)
+    """The error that the caller of `simulate` is handling: it is the context of all others."""
+
+    def draw_random(self) -> Random:
+        """Return a new generator that the seed determines."""
+        return Random(self.random.getrandbits(64))
+
+    def note_fault(self, kind: str, text: str) -> None:
+        """Count a fault, and remember its description for the error message."""
+        self.counts[kind] += 1
+        self.faults.append(f"{trio.current_time():8.2f} s  {text}")
+
+    def fail(self, text: str, cause: BaseException | None = None) -> None:
+        """End the run with this failure, unless it has failed before."""
+        self.failure = self.failure or Failure(text, trio.current_time(), cause)
+        self.scope.cancel()
+
+    async def repeat(self, work: Callable[[], Awaitable[object]], *, pause: float) -> None:
+        """Repeat a workload until `finish`, with pauses of about so many seconds."""
+        self._repeating += 1
+        try:
+            while not self._is_ending:
+                await self.attempt(work)
+                await trio.sleep(pause * self.random.uniform(0.1, 2.0))
+        finally:
+            self._repeating -= 1
+
+    async def attempt(self, work: Callable[[], Awaitable[object]]) -> str:
+        """Run a workload once; count and return "completed", "interrupted" or "unfinished".
+
+        An error fails the run unless it is expected. A group of errors, as from a nursery, is
+        expected if all errors in it are.
+        """
+        task, end = trio.lowlevel.current_task(), "interrupted"
+        try:
+            with trio.CancelScope() as self._working[task]:
+                await self.call(work)
+            end = self._cancelled_as if self._working[task].cancelled_caught else "completed"
+        except* self.expected as errors:
+            self.interruption = first_error(errors)
+        except* Exception as errors:  # noqa: BLE001 - whatever a workload raises is a finding
+            error = first_error(errors)
+            self.fail(f"Workload: {describe(error)}", error)
+        finally:
+            del self._working[task]
+            self.counts[end] += 1
+        return end
+
+    async def call(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Call a workload; fail the run if it ends before it has handled a failed assertion.
+
+        A fault may interrupt a `finally` or an `except`, and Python does not tell which it was.
+        """
+        try:
+            await _started(work)
+        except BaseException as errors:
+            error = first_error(errors)
+            failed = _first_assertion(errors, ignored=self._outer_error)
+            if failed and failed is not error:
+                self.fail(
+                    f"Workload: {describe(failed)}\n  then {type(error).__name__} ended the "
+                    "workload; if you catch the assertion, wait and call only after its `except`",
+                    failed,
+                )
+            raise
+
+    async def complete_all(self) -> None:
+        """Cancel the workloads, and count them as completed: these are meant to run for ever."""
+        self._cancelled_as = "completed"
+        await self._cancel_all()
+
+    async def finish(self, *, patience: float) -> None:
+        """Start no more workloads, and cancel those that have not ended after so many seconds."""
+        self._is_ending, repeating = True, self._repeating
+        with trio.move_on_after(patience):
+            while self._working:  # noqa: ASYNC110 - in virtual time
+                await trio.sleep(patience / 100)
+        self.is_stuck = 0 < repeating <= len(self._working)
+        for task in self._working:
+            self.waiting_at = place_of(task.iter_await_frames())
+        await self._cancel_all()
+
+    async def _cancel_all(self) -> None:
+        for scope in self._working.values():
+            scope.cancel()
+        await trio.testing.wait_all_tasks_blocked()
+
+
+def _first_assertion(error: BaseException, ignored: BaseException | None) -> AssertionError | None:
+    """Return an assertion among this error, the members of groups, and the errors they replaced."""
+    found = [error]
+    for each in found:
+        if isinstance(each, AssertionError):
+            return each
+        members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+        found += [
+            one
+            for one in (*members, each.__context__)
+            if one is not None and one not in (ignored, *found)
+        ]
+    return None
+
+
+def _started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
+    """Call a workload; raise `TypeError` if it is not async."""
+    result = work()
+    if not inspect.isawaitable(result):
+        raise TypeError(f"the workload returned {result!r:.100}: define it with `async def`")
+    return result
+
+
+async def objection(check: Callable[..., object], *subjects: object) -> Exception | None:
+    """Call a user's check, which may be async; return its error, or None if it passes."""
+    try:
+        with trio.move_on_after(CHECK_SECONDS_MAX):
+            result = check(*subjects)
+            require_passed(check, await result if inspect.isawaitable(result) else result)
+            return None
+    except Exception as error:  # noqa: BLE001 - whatever it raises is its answer
+        return first_error(error)
+    return TimeoutError(f"the check still waits after {CHECK_SECONDS_MAX:.0f} virtual seconds")
+
+
+def require_passed(check: Callable[..., object], result: object) -> None:
+    """Raise unless a check has returned None or True: any other value may hide a failure."""
+    if result is None or result is True:
+        return
+    name = getattr(check, "__name__", check)
+    if result is False:
+        raise AssertionError(f"{name} returned False")
+    if inspect.iscoroutine(result):
+        result.close()
+    raise TypeError(
+        f"{name} returned {result!r:.100}, must return None, True or False: use `assert`, or add "
+        "the missing `all`, `bool` or `await`"
+    )
+
+
+def describe(error: BaseException) -> str:
+    """Return the type and the text of an error, and the line of the user's code that raised it."""
+    kind, place = type(error).__name__, place_of(traceback.walk_tb(error.__traceback__))
+    said = str(error).removeprefix(f"{kind}: ")  # as the error of a command begins
+    text = f"{kind}{place and ' '}{place}{said and ': '}{said}"
+    if "event loop" in str(error):
+        return f"{text}: a workload runs on trio, not on asyncio"
+    return text
+
+
+def place_of(frames: Iterable[tuple[FrameType, int]]) -> str:
+    """Describe the innermost of these frames that has the user's code; "" if there is none."""
+    for frame, line in reversed(list(frames)):
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in LIBRARIES:
+            return f"in {frame.f_code.co_name}, line {line}"
+    return ""

@@ -1,0 +1,209 @@
+"""Plays one run for each seed, and reports the first one that fails."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import os
+import shlex
+import sys
+import time
+import traceback
+import warnings
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from math import inf
+from random import Random
+from threading import get_ident
+from typing import Final, TypeAlias
+
+import trio
+from trio.testing import MockClock
+
+from quorumkit._errors import first_error
+from quorumkit._simulation.run import Failure, Run, describe, place_of
+from quorumkit._simulation.scheduling import seeded, without_threads
+from quorumkit._system import require_real_threads
+
+SEED: Final = "SIMULATE_SEED"
+"""The environment variable that selects one seed, to repeat its run."""
+
+SHOWN_FAULTS_MAX: Final = 20
+"""The number of recent faults that an error message lists."""
+
+STEPS_AT_ONCE_MAX: Final = 200_000
+"""Steps of tasks without any virtual time between them, after which a run fails."""
+
+CALLER: Final = 3
+"""The `stacklevel` of a warning from `run_seeds` that names the caller of `simulate`."""
+
+Play: TypeAlias = Callable[[Run], Awaitable[None]]
+
+
+class SimulationFailed(AssertionError):
+    """The run of a seed failed; the text describes the fault, and how to repeat the run."""
+
+
+def run_seeds(
+    play: Play, seeds: Iterable[int], *, expected: tuple[type[Exception], ...]
+) -> Counter[str]:
+    """Play a run for each seed in virtual time, and return the sum of their counts.
+
+    `expected` are the errors that only interrupt a workload, as `trio.TooSlowError` does.
+    """
+    require_real_threads()
+    if trio.lowlevel.in_trio_run():
+        raise RuntimeError("simulate runs an event loop: call it from `def`, not `async def`")
+    expected = (*expected, trio.TooSlowError)
+    total: Counter[str] = Counter()
+    stuck = 0
+    with _skipping_real_sleep() as sleeps, _quiet():
+        for seed in _chosen(seeds):
+            run = _play(play, seed, expected)
+            if run.failure is not None:
+                again = run if SEED in os.environ else _play(play, seed, expected)
+                raise SimulationFailed(_report(run, run.failure, again)) from run.failure.cause
+            total.update(run.counts, runs=1)
+            stuck += run.is_stuck
+    if not total["runs"]:
+        raise ValueError("`seeds` is empty, so nothing was tested: give at least one")
+    if not total["completed"]:
+        raise SimulationFailed(_nothing_tested(run))
+    if 2 * stuck > total["runs"]:
+        text = f"in {stuck} of {total['runs']} runs all workloads came to wait for ever"
+        warnings.warn(f"{text}, so little was tested{_waiting(run)}", stacklevel=CALLER)
+    if sleeps:
+        text = f"`time.sleep` {sleeps[0]} was skipped, because no virtual time passes in it"
+        warnings.warn(f"{text}: use `await trio.sleep`", stacklevel=CALLER)
+    return total
+
+
+def require_valid(*, seconds: float, **counts: int) -> None:
+    """Raise `ValueError` for a duration without an end, or a number of nodes below 1."""
+    if not 0 <= seconds < inf:
+        raise ValueError(f"seconds is {seconds}, must be finite and not negative")
+    for name, count in counts.items():
+        if count < 1:
+            raise ValueError(f"{name} is {count}, must be at least 1")
+
+
+def _chosen(seeds: Iterable[int]) -> Iterable[int]:
+    if (text := os.environ.get(SEED)) is None:
+        return seeds
+    try:
+        return (int(text),)
+    except ValueError:
+        raise ValueError(f"the environment has {SEED}={text}, must be a whole number") from None
+
+
+def _play(play: Play, seed: int, expected: tuple[type[Exception], ...]) -> Run:
+    run, clock = Run(seed, expected, Random(seed)), MockClock(autojump_threshold=0)
+
+    async def main() -> None:
+        with run.scope:
+            await play(run)
+
+    try:
+        with seeded(seed), without_threads():
+            trio.run(main, clock=clock, instruments=[_Standstill(run)])
+    except BaseException as errors:  # noqa: BLE001 - `pytest.fail` raises no `Exception`
+        error = first_error(errors)
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            raise error from None
+        if run.failure is None or isinstance(error, AssertionError):  # the cluster knows the cause
+            run.failure = Failure(describe(error), clock.current_time(), error)
+    return run
+
+
+def _report(run: Run, failure: Failure, again: Run) -> str:
+    """Return the error message: the failure, the recent faults, and how to repeat the run."""
+    test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
+    command = ["python", "-m", "pytest", test] if test else ["python", *sys.orig_argv[1:]]
+    faults = "these were the last faults:" if run.faults else "there was no fault yet"
+    lines = [
+        f"seed {run.seed}: {failure.text}",
+        f"  after {failure.time:.3f} s of virtual time; {faults}",
+        *(f"  {line}" for line in run.faults[-SHOWN_FAULTS_MAX:]),
+        f"  repeat it: {SEED}={run.seed} {shlex.join(command)}",
+    ]
+    if again.failure is None or (again.failure.time, again.counts) != (failure.time, run.counts):
+        lines.append(
+            "  the repetition was different: your code uses a clock, a thread, random numbers of "
+            "its own, the order of a set, or state that outlives a run"
+        )
+    return "\n".join(lines)
+
+
+def _nothing_tested(last: Run) -> str:
+    text = "no workload was completed, so nothing was tested"
+    if last.waiting_at:
+        return (
+            f"{text}{_waiting(last)}. A workload must return after one round of its work; if that "
+            f"takes long, pass more `seconds`"
+        )
+    return (
+        f"{text}; the last error was {describe(last.interruption)}" if last.interruption else text
+    )
+
+
+def _waiting(run: Run) -> str:
+    return f"; at the end one was waiting {run.waiting_at}" if run.waiting_at else ""
+
+
+class _Standstill(trio.abc.Instrument):
+    """Fails a run whose tasks never wait, because virtual time passes only while all of them do."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._now, self._steps = 0.0, 0
+        self._is_reported = False
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        """See `trio.abc.Instrument`."""
+        if (now := trio.current_time()) != self._now:
+            self._now, self._steps = now, 0
+        self._steps += 1
+        if self._steps < STEPS_AT_ONCE_MAX:
+            return
+        place = place_of(task.iter_await_frames())
+        if not place and self._steps < 2 * STEPS_AT_ONCE_MAX:  # look for a task of the user
+            return
+        self._steps = 0
+        loop = f"a loop {place or 'in a task'} never waits, so virtual time stands still"
+        if self._run.scope.cancel_called and not self._is_reported:
+            self._is_reported = True
+            text = "simulate cannot end, because %s, even after it was cancelled: %s"
+            advice = "catch `Exception`, never `BaseException` or `trio.Cancelled`"
+            logging.getLogger("quorumkit").critical(text, loop, advice)
+        self._run.fail(f"Workload: {loop}: add `await trio.sleep(0.1)` to it")
+
+
+@contextmanager
+def _skipping_real_sleep() -> Iterator[list[str]]:
+    """Let `time.sleep` return at once in this thread; yield a list for its first caller."""
+    places: list[str] = []
+    real, thread = time.sleep, get_ident()
+
+    def sleep(seconds: float) -> None:
+        if get_ident() != thread:
+            real(seconds)
+        elif not places:
+            places.append(place_of(reversed(list(traceback.walk_stack(inspect.currentframe())))))
+
+    setattr(time, "sleep", sleep)  # noqa: B010 - of another type than Python's
+    try:
+        yield places
+    finally:
+        time.sleep = real
+
+
+@contextmanager
+def _quiet() -> Iterator[None]:
+    """Suppress the warnings that the injected faults cause, unless one seed is repeated."""
+    with ExitStack() as stack:
+        for name in () if SEED in os.environ else ("quorum", "rumor", "catalog"):
+            log = logging.getLogger(name)
+            stack.callback(log.setLevel, log.level)
+            log.setLevel(max(log.level, logging.ERROR))
+        yield

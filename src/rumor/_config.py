@@ -1,0 +1,245 @@
+"""Settings: seconds, bytes and limits, with presets for a LAN, a WAN and one machine.
+
+All members of a cluster should use the same settings: a member that probes ten times faster than
+the others are configured to answer will accuse them. Times are seconds throughout.
+
+The names follow the papers: SWIM's protocol period is ``probe_interval``, and Lifeguard's alpha is
+``suspicion_multiplier``.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Self
+
+from attrs import evolve, field, fields, frozen
+
+from rumor._errors import ConfigError
+
+RECORDS_BYTES_MAX = 16_384
+"""The default limit for all records of one member."""
+
+RECORDS_BYTES_CEILING = 2 * 1024 * 1024
+"""The highest limit that a member may have. Copies may be this large, so limits may differ."""
+
+EVENTS_CEILING = 16_384
+"""The most user events that a member may keep: one exchange must have room for all of them."""
+
+ENVELOPE_BYTES_MAX = 80
+"""Bytes that the wire format adds to a datagram: version, label and lengths."""
+
+DATAGRAM_BYTES_MIN = 1232
+"""The smallest datagram size that has room for a message and an Alive update with the largest
+metadata. Every IPv6 link carries this size."""
+
+
+@frozen(kw_only=True)
+class Tuning:
+    """Switches of experiments, finer timings and limits of queues, for tests and simulators.
+
+    They are not part of the public interface, and may change in any release.
+    """
+
+    stream_probe: bool = True
+    """Also ping over TCP when a ping stays unanswered, so that a firewall that blocks UDP causes no
+    suspicions."""
+
+    awareness_max: int = 8
+    """Upper bound of the local health score. Probe times are multiplied by the score plus one."""
+
+    buddy: bool = True
+    """Put the accusation first in each message to a suspect (Lifeguard's buddy system)."""
+
+    suspicion_max_multiplier: float = 6.0
+    """Beta: an unconfirmed suspicion lasts this many times longer than the shortest."""
+
+    suspicion_confirmations: int = 3
+    """K: independent confirmations that bring the timeout down to the shortest."""
+
+    gossip_at_once: bool = True
+    """Send new updates at once, not in the next round."""
+
+    gossip_to_dead: float = 30.0
+    """Time for which a failed member still receives gossip, so that it can refute."""
+
+    transmit_multiplier: float = 4.0
+    """Lambda: an update is sent lambda * ceil(log10(members + 1)) times by each member."""
+
+    stream_timeout: float = 10.0
+    """Timeout of one request over TCP, including the time to connect."""
+
+    leave_acks: int = 3
+    """Members that must acknowledge the leave message before ``leave`` returns."""
+
+    conflict_interval: float = 30.0
+    """At most one notification in this time about each member whose name is used twice."""
+
+    members_max: int = 65_536
+    """Size of the member list. If it is full, a new member replaces a failed or departed one, or
+    else is ignored and counted."""
+
+    queries_max: int = 64
+    """Open queries of this member; further ones are refused."""
+
+    answers_max: int = 65_536
+    """Members whose answers to one query are taken; more are dropped and counted."""
+
+    relays_max: int = 1_024
+    """Pings made for others at a time; requests beyond it are ignored and counted."""
+
+    seeds_max: int = 64
+    """Seeds that are kept; the oldest are dropped."""
+
+    exchanges_max: int = 64
+    """Streams served at a time, and dialled at a time; more are closed, or wait."""
+
+    stream_bytes_max: int = 16 * 1024 * 1024
+    """Largest request or reply on a stream, enough for a list of ``members_max`` members
+    with the usual metadata."""
+
+    subscriber_events_max: int = 1_024
+    """Unread events of one subscriber, or twice ``events_max`` if that is more, because one
+    exchange can bring all remembered events. Further ones are replaced by ``EventsLost``."""
+
+    def __attrs_post_init__(self) -> None:
+        """Refuse values that make no sense."""
+        _refuse_out_of_range(self)
+        if self.suspicion_max_multiplier < 1:
+            raise ConfigError("suspicion_max_multiplier must be at least 1")
+
+
+@frozen(kw_only=True)
+class Config:
+    """The times and limits of an agent. The defaults are the LAN preset.
+
+    Raises :class:`~rumor.ConfigError` for values that make no sense, alone or together.
+    """
+
+    probe_interval: float = 1.0
+    """Time between two probes (the protocol period). Detection time and traffic follow from it;
+    0.1 to 10 s."""
+
+    probe_timeout: float = 0.5
+    """Timeout of a direct ping, after which helpers are asked. Set it above the 99th percentile of
+    the round trip time, and well below ``probe_interval``."""
+
+    indirect_probes: int = 3
+    """Helpers asked when a ping stays unanswered (the paper's k)."""
+
+    suspicion_multiplier: float = 4.0
+    """Alpha: the shortest suspicion is alpha * max(1, log10(members)) * probe_interval. The
+    Lifeguard paper measures 5; 4 detects a sixth sooner at a few more false alarms."""
+
+    gossip_interval: float = 0.2
+    """Time between two rounds of gossip while updates wait to be sent."""
+
+    gossip_nodes: int = 3
+    """The fan-out: the number of members to which each round of gossip is sent."""
+
+    datagram_bytes_max: int = 1400
+    """Largest datagram; below the path's MTU, so that nothing is fragmented."""
+
+    exchange_interval: float = 5.0
+    """Time between two push-pull exchanges with a random member; it repairs what gossip missed.
+    Grows by itself in clusters of more than 32 members. Equal lists cost about 100 bytes."""
+
+    reconnect_interval: float = 10.0
+    """Time between two attempts to reach a failed member or a lost seed. A member that is all
+    alone tries at every probe interval. For 60 intervals after a failure, attempts are four times
+    as frequent."""
+
+    leave_timeout: float = 5.0
+    """Time for which ``leave`` waits until three members have acknowledged it."""
+
+    tombstone_time: float = 86_400.0
+    """Time for which a failed or departed member stays in the list. After a longer partition only
+    seeds can connect both sides."""
+
+    records_bytes_max: int = RECORDS_BYTES_MAX
+    """Size of all records that this member publishes, up to 2 MiB. Every member has a copy. A
+    catalog agent ignores it: see its ``gossip_services_bytes_max``."""
+
+    events_max: int = 512
+    """User events that are kept for members that have missed them, up to 16,384. ``broadcast``
+    raises an error while half as many wait to be sent."""
+
+    tuning: Tuning = field(factory=Tuning, repr=False)
+
+    def __attrs_post_init__(self) -> None:
+        """Refuse settings that make no sense."""
+        _refuse_out_of_range(self)
+        if self.probe_timeout * 1.8 >= self.probe_interval + 1e-9:
+            raise ConfigError(
+                f"probe_timeout={self.probe_timeout} leaves the helpers of an indirect probe no "
+                f"time to answer within probe_interval={self.probe_interval}; "
+                "it must be less than 1/1.8 of it",
+            )
+        if self.records_bytes_max > RECORDS_BYTES_CEILING:
+            raise ConfigError(f"records_bytes_max must be at most {RECORDS_BYTES_CEILING} bytes")
+        if self.events_max > EVENTS_CEILING:
+            raise ConfigError(f"events_max must be at most {EVENTS_CEILING}")
+        if self.datagram_bytes_max < DATAGRAM_BYTES_MIN or self.datagram_bytes_max > 65_507:
+            raise ConfigError(f"datagram_bytes_max must be {DATAGRAM_BYTES_MIN} to 65507 bytes")
+
+    @classmethod
+    def lan(cls) -> Self:
+        """Return settings for one data centre, with round trips of milliseconds."""
+        return cls()
+
+    @classmethod
+    def wan(cls) -> Self:
+        """Return settings for distant members, with slower detection and less traffic.
+
+        They ask more helpers, because helpers at either end of a failed link between two sites
+        cannot help.
+        """
+        return evolve(
+            cls(),
+            probe_interval=5.0,
+            probe_timeout=2.0,
+            indirect_probes=8,
+            suspicion_multiplier=6.0,
+            gossip_interval=0.5,
+            gossip_nodes=4,
+            exchange_interval=30.0,
+            reconnect_interval=30.0,
+            leave_timeout=15.0,
+            tuning=Tuning(gossip_to_dead=60.0, stream_timeout=30.0),
+        )
+
+    @classmethod
+    def local(cls) -> Self:
+        """Return the fastest settings, for development and demos on one machine."""
+        return evolve(
+            cls(),
+            probe_interval=0.5,
+            probe_timeout=0.2,
+            indirect_probes=1,
+            suspicion_multiplier=3.0,
+            gossip_interval=0.1,
+            exchange_interval=5.0,
+            reconnect_interval=2.0,
+            leave_timeout=2.0,
+            tuning=Tuning(gossip_to_dead=15.0, transmit_multiplier=3.0, stream_timeout=3.0),
+        )
+
+
+_MAY_BE_ZERO = frozenset(
+    {"indirect_probes", "suspicion_confirmations", "gossip_to_dead", "awareness_max"},
+)
+
+
+def _refuse_out_of_range(settings: Config | Tuning) -> None:
+    """Refuse a value that has another type than its default, or is not finite and positive."""
+    for attribute in fields(type(settings)):
+        name, value = attribute.name, getattr(settings, attribute.name)
+        if name == "tuning":
+            if not isinstance(value, Tuning):
+                raise ConfigError(f"tuning={value!r} is not a setting for users; leave it out")
+        elif isinstance(attribute.default, bool):
+            if type(value) is not bool:
+                raise ConfigError(f"{name}={value!r} must be True or False")
+        elif type(value) not in ((int,) if isinstance(attribute.default, int) else (int, float)):
+            raise ConfigError(f"{name}={value!r} must be a number")
+        elif not (0 < value < inf or (value == 0 and name in _MAY_BE_ZERO)):
+            raise ConfigError(f"{name}={value!r} must be finite and greater than 0")

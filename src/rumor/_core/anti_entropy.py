@@ -1,0 +1,305 @@
+"""Push-pull anti-entropy: two members make their lists equal, over a stream.
+
+Gossip reaches all members with high probability, but not for certain. So each member compares its
+list with another one's now and then, and both send what the other lacks:
+
+    other                                     member
+      │ Ping(.., fingerprint) ··················► │    a datagram, once in an exchange interval;
+                                                       if the lists are equal, this is all
+      │ ◄─────────────────── Compare(fingerprint) │    else over a stream
+      │ Digest(versions) ───────────────────────► │    (Same, if they have become equal meanwhile)
+      │ ◄── Push(newer records, names of missing) │
+      │ Push(missing records) ──────────────────► │
+
+So a comparison without a difference costs 16 bytes in a ping that is sent anyway. A member that is
+reachable only over streams gets no fingerprints, so the lists are compared after each of its stream
+acks. A member whose last streams have failed compares over a stream even if the lists are equal, so
+that :mod:`rumor._core.self_check` learns whether the fault lasts. So does a member that nobody
+reaches at its address, because no other member can begin an exchange with it.
+
+A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
+list in one round trip.
+
+User events (:mod:`rumor._core.user_events`) and published records are completed in the same way,
+and the Lamport clocks are synchronized.
+
+Fingerprints and digests cover living members only. If one side knows that a member has failed or
+left and the other side does not, the other side pushes the member's record and receives the newer
+one. So members that one side has forgotten neither return nor cause a difference that never ends,
+and the exchange does not grow with the number of departed members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from hashlib import blake2b
+from zlib import crc32
+
+from attrs import evolve
+
+from rumor._core import records, self_check, user_events
+from rumor._core.effects import SendReply, SendRequest
+from rumor._core.members import LIVE, Members, record_hash, supersedes
+from rumor._core.messages import (
+    Address,
+    Compare,
+    Digest,
+    EventCount,
+    EventKey,
+    Health,
+    Join,
+    Name,
+    Peer,
+    Push,
+    Query,
+    Reply,
+    Request,
+    Same,
+    Version,
+)
+from rumor._core.queries import on_query
+from rumor._core.state import Due, Fault, PendingRequest, State
+from rumor._core.suspicion import exchange_scale
+from rumor._core.updates import on_record
+
+NO_FINGERPRINT = bytes(16)
+"""Differs from the fingerprint of each member, so that the receiver opens a stream."""
+
+
+def fingerprint(
+    members: Iterable[Peer], counts: tuple[EventCount, ...] = (), clock: int = 0, published: int = 0
+) -> bytes:
+    """Return 16 bytes that identify the member list, counts of events, clock and records."""
+    total = members.hash_sum if isinstance(members, Members) else sum(map(record_hash, members))
+    return blake2b(repr((total + published, counts, clock)).encode(), digest_size=16).digest()
+
+
+def own_fingerprint(state: State) -> bytes:
+    """Return the fingerprint of this member; it is computed once after each change."""
+    version = state.members.changes, state.ledger.counts, state.clock, state.records.hash_sum
+    if state.fingerprint is None or state.fingerprint[0] != version:
+        state.fingerprint = version, fingerprint(state.members, *version[1:])
+    return state.fingerprint[1]
+
+
+def version_of(peer: Peer) -> Version:
+    """Return the part of a record that is compared."""
+    checksum = crc32(repr((peer.address, peer.run_id)).encode())
+    return Version(peer.name, peer.incarnation, peer.health, checksum)
+
+
+def compare(
+    members: Members, versions: Iterable[Version], *, withheld: Container[Name] = ()
+) -> tuple[list[Peer], list[Name]]:
+    """Return the records to send to a member with these versions, and the names to request.
+
+    The records of members in `withheld` are requested, not sent.
+    """
+    give: list[Peer] = []
+    wanted: list[Name] = []
+    theirs: set[Name] = set()
+    for version in versions:
+        theirs.add(version.name)
+        held = members.get(version.name)
+        if held is None or version.name in withheld:
+            if version.health in LIVE:
+                wanted.append(version.name)
+        elif supersedes(held.incarnation, held.health, held=version):
+            give.append(held)
+        elif supersedes(version.incarnation, version.health, held=held):
+            wanted.append(version.name)
+        elif held.health in LIVE and version != version_of(held):
+            # One name is used by two processes. Neither record is newer, so both are exchanged.
+            give.append(held)
+            wanted.append(version.name)
+    give.extend(
+        peer
+        for peer in members
+        if peer.health in LIVE and peer.name not in theirs and peer.name not in withheld
+    )
+    return give, wanted
+
+
+def answer_comparison(state: State, call: int, request: Compare) -> None:
+    """Answer with ``Same`` or with the versions of this member's list."""
+    reply: Reply = Same()
+    if request.fingerprint == own_fingerprint(state):
+        self_check.on_exchange_completed(state, Fault.STREAMS_IN)
+    else:
+        versions = [
+            version_of(peer)
+            for peer in state.members
+            if peer.health in LIVE and peer.name not in state.withheld
+        ]
+        reply = Digest(tuple(versions), state.ledger.counts, state.clock, records.versions(state))
+    state.effects.append(SendReply(call, reply))
+
+
+def answer_push(state: State, call: int, push: Push) -> None:
+    """Store what was pushed; answer with what was requested, and with newer records."""
+    self_check.on_exchange_completed(state, Fault.STREAMS_IN)
+    # The pushed events may displace those that the other member lacks, so these are taken first.
+    found = (state.user_events.get(key) or state.queries.get(key) for key in push.missing)
+    events = tuple(filter(None, found))
+    if push.counts is not None:
+        events += user_events.events_after(state, push.counts)
+    _store(state, push)
+    members = state.members
+    if push.wanted is None:
+        names = dict.fromkeys((state.me, *members.live_names(), *state.withheld))
+    else:
+        names = dict.fromkeys(push.wanted)
+    for peer in push.peers:
+        held = members.get(peer.name)
+        if held is not None and supersedes(held.incarnation, held.health, held=peer):
+            names[peer.name] = None
+    peers = tuple(_shared_record(state, members.view[name]) for name in names if name in members)
+    if push.wanted is None:
+        deltas, _ = records.compare(state, ())
+    else:
+        deltas = records.deltas_after(state, push.records_wanted)
+    counts = None if push.counts is None else state.ledger.counts
+    reply = Push(peers, events=events, counts=counts, clock=state.clock, records=deltas)
+    state.effects.append(SendReply(call, reply))
+
+
+def continue_exchange(state: State, request: PendingRequest, reply: Reply) -> bool:
+    """Handle the reply to a request; return true if another request follows."""
+    if isinstance(reply, Digest) and request.is_comparison:
+        give, wanted = compare(state.members, reply.versions, withheld=state.withheld)
+        deltas, versions = records.compare(state, reply.records)
+        push = Push(
+            tuple(give), tuple(wanted), clock=state.clock, records=deltas, records_wanted=versions
+        )
+        if reply.counts != state.ledger.counts:
+            push = _with_events(state, push, reply.counts)
+        if push != Push((), clock=reply.clock):
+            timer, join = request.timer, request.join
+            send_request(state, request.to, request.recipient, push, timer=timer, join=join)
+            return True
+    elif isinstance(reply, Push):
+        _store(state, reply)
+    self_check.on_exchange_completed(state, Fault.STREAMS_OUT)
+    return False
+
+
+def first_request(state: State) -> Compare | Push:
+    """Return the first request of an exchange; a member that is alone requests the whole list."""
+    if state.members.others:
+        return Compare(own_fingerprint(state))
+    deltas, _ = records.compare(state, ())
+    push = Push((state.members.myself,), None, clock=state.clock, records=deltas)
+    return _with_events(state, push, ())
+
+
+def send_request(
+    state: State,
+    to: Address,
+    recipient: Name | None,
+    request: Request,
+    *,
+    timer: Due | None = None,
+    join: tuple[int, int] | None = None,
+) -> int:
+    """Send a request to a member, or to any member at that address; return its ticket."""
+    ticket = state.next_sequence()
+    is_comparison = isinstance(request, Compare)
+    state.pending_requests[ticket] = PendingRequest(to, recipient, is_comparison, timer, join)
+    state.counts.exchanges += 1
+    if recipient is None and isinstance(request, Compare | Push):
+        mine = state.members.myself
+        # No cluster check is needed if the user asked for the join, or if this member is new.
+        is_asked = join is not None or not state.has_joined
+        is_safe = state.has_cluster_name or is_asked or len(state.members) == 1
+        seeds = None if is_safe else tuple(state.seeds)
+        request = Join(mine.name, mine.run_id, request, seeds)
+    state.effects.append(SendRequest(ticket, to, recipient, request))
+    return ticket
+
+
+def compare_soon(state: State) -> None:
+    """Let the next ping compare the lists; the interval grows with the cluster."""
+    interval = state.config.exchange_interval * exchange_scale(state.members.size)
+    state.schedule.set((Due.COMPARE, 0), state.now + interval)
+    state.compare_next = True
+    self_check.forget_if_alone(state)
+    if Fault.STREAMS_OUT in state.signs or Fault.ADDRESS in state.faults:
+        _compare_with_any(state)
+
+
+def fingerprint_for_ping(state: State) -> bytes | None:
+    """Return the fingerprint if the next ping shall carry it."""
+    if not state.compare_next:
+        return None
+    state.compare_next = False
+    return NO_FINGERPRINT if Fault.STREAMS_IN in state.signs else own_fingerprint(state)
+
+
+def on_fingerprint(state: State, name: Name, source: Address, theirs: bytes) -> None:
+    """Begin an exchange with the sender of a ping if its list differs."""
+    if theirs != own_fingerprint(state):
+        compare_with(state, name, source)
+
+
+def compare_with(state: State, name: Name, address: Address | None = None) -> None:
+    """Compare lists with a member; `address` is used if the member is unknown."""
+    _begin_exchange(state, name, address, Compare(own_fingerprint(state)))
+
+
+def request_events(state: State, keys: Iterable[EventKey], name: Name, address: Address) -> None:
+    """Request events and queries from a member."""
+    _begin_exchange(state, name, address, Push((), missing=tuple(keys)))
+
+
+def close_gaps(state: State) -> None:
+    """Compare with a random member if user events have been missing for a protocol period."""
+    if user_events.review_gaps(state):
+        _compare_with_any(state)
+
+
+def request_records(state: State) -> None:
+    """Request the published records that were announced and have not arrived."""
+    found = records.next_request(state)
+    if found is not None and len(state.pending_requests) < state.config.tuning.exchanges_max // 2:
+        name, wanted = found
+        send_request(state, state.members.view[name].address, name, Push((), records_wanted=wanted))
+
+
+def _compare_with_any(state: State) -> None:
+    for peer in state.members.sample(1, state.random):
+        compare_with(state, peer.name)
+
+
+def _begin_exchange(state: State, name: Name, address: Address | None, request: Request) -> None:
+    """Send a request to a member, unless an exchange is under way."""
+    peer = state.members.get(name)
+    to = address if peer is None else peer.address
+    is_busy = any(pending.timer is Due.COMPARE for pending in state.pending_requests.values())
+    if to is not None and not is_busy:
+        send_request(state, to, name, request, timer=Due.COMPARE)
+
+
+def _with_events(state: State, push: Push, theirs: Iterable[EventCount]) -> Push:
+    """Add the counts of this member, and the user events for a member with the counts `theirs`."""
+    return evolve(push, events=user_events.events_after(state, theirs), counts=state.ledger.counts)
+
+
+def _store(state: State, push: Push) -> None:
+    user_events.advance_clock(state, push.clock)
+    user_events.before_exchange(state, push.counts or ())
+    for peer in push.peers:
+        on_record(state, peer)
+    for event in push.events:
+        if isinstance(event, Query):
+            on_query(state, event)
+        else:
+            user_events.on_event(state, event)
+    user_events.after_exchange(state, push.counts or ())
+    records.on_deltas(state, push.records)
+
+
+def _shared_record(state: State, peer: Peer) -> Peer:
+    """Return a record as others may know it, without an accusation that is withheld."""
+    if peer.name not in state.withheld:
+        return peer
+    return evolve(peer, health=Health.ALIVE, accuser=None)

@@ -1,0 +1,58 @@
+"""Local health: how far a member may trust its own accusations (Lifeguard's LHA-Probe).
+
+A member that is slow itself, because it lacks CPU time or its link is bad, receives answers late
+and wrongly suspects others. So it keeps a score of signs that the fault is its own: a failed probe
+(+1), a nack that a helper should have sent and that did not arrive (+1 each), an accusation against
+itself that it had to refute (+1). A successful probe lowers the score by one. Each point stretches
+the interval and the timeout of its probes by one more interval.
+
+These are the rules of the paper. Some implementations count a failed probe only by the missing
+nacks, and stretch the interval but not the timeout. We differ in two rules:
+
+- A failed probe and its missing nacks count only when the target proves to be alive: it answers
+  late, sends another ping or answer, or refutes a suspicion. The silence of dead members says
+  nothing about this one. By the paper's rule the survivors of a mass failure probe nine times less
+  often, just when they have the most to detect. But a probe that this member itself has ended late
+  counts at once, because the member is then known to be slow.
+- A member that is alone has no target to probe, so its score falls by one in each period.
+"""
+
+from __future__ import annotations
+
+from attrs import define, field
+
+from rumor._core.messages import Name
+
+
+@define
+class Awareness:
+    """The score, between 0 (healthy) and `score_max`."""
+
+    score_max: int
+    score: int = 0
+    silent: dict[Name, int] = field(factory=dict)
+    """The living members that owe an answer, each with the points of its failed probes."""
+
+    def note_silence(self, target: Name, helpers: list[Name]) -> None:
+        """Note a failed probe and the helpers that did not answer; it does not count yet."""
+        self.silent[target] = self.silent.get(target, 0) + 1 + len(helpers)
+        for helper in helpers:
+            self.silent.setdefault(helper, 0)
+
+    def note_alive(self, name: Name) -> None:
+        """Count the failed probes of a member that has proved to be alive."""
+        if name in self.silent:
+            self.worsen(self.silent.pop(name))
+
+    def worsen(self, points: int = 1) -> None:
+        """Raise the score after signs that the fault is our own."""
+        self.score = min(self.score + points, self.score_max)
+
+    def improve(self) -> None:
+        """Lower the score after a successful probe."""
+        self.score = max(self.score - 1, 0)
+
+    @property
+    def scale(self) -> int:
+        """The factor by which probe intervals and timeouts are stretched; 1 if healthy."""
+        return self.score + 1

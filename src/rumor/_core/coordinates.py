@@ -1,0 +1,172 @@
+"""Network coordinates: how far any two members are from each other, by measuring only a few.
+
+Vivaldi (Dabek, Cox, Kaashoek, Morris: "Vivaldi: A Decentralized Network Coordinate System",
+SIGCOMM 2004) gives each member a point in a space of few dimensions such that the distance of two
+points predicts the round trip time. The model is a spring between each pair of members, whose rest
+length is their round trip time. After each measurement a member moves a little along that spring.
+
+- Each coordinate has an *error* estimate (§3.4). The member with the larger error moves farther.
+- A *height* (§5.4) models the member's access link, and adds to all of its distances.
+- An *adjustment*, the mean error of the last measurements, corrects what the model cannot fit
+  (Ledlie, Gardner, Seltzer: "Network Coordinates in the Wild", NSDI 2007, §4).
+- From each member the median of the last few measurements counts, not a single slow one (ibid.).
+- A weak pull towards the origin (ibid., "gravity") keeps the net as a whole from drifting away.
+
+All lengths are seconds. The numbers below are Serf's. Invalid coordinates and measurements are
+ignored. After an overflow the coordinate is reset to the origin.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import dist, hypot
+from operator import sub
+from random import Random
+from statistics import median
+
+from attrs import define, field
+
+from rumor._core.messages import COORDINATE_DIMENSIONS as DIMENSIONS
+from rumor._core.messages import Coordinate, Name
+
+ERROR_MAX = 1.5
+ERROR_GAIN = 0.25
+"""The paper's c_e: how fast one's own error follows a measurement."""
+FORCE_GAIN = 0.25
+"""The paper's c_c: how much of a spring's tension one step takes away."""
+HEIGHT_MIN = 1e-5
+GRAVITY_RADIUS = 150.0
+"""At this distance from the origin the pull towards it is one second a step."""
+ADJUSTMENT_SAMPLES = 20
+FILTER_SAMPLES = 3
+ROUND_TRIP_MAX = 10.0
+"""A longer round trip is caused by a paused process, and is ignored."""
+TINY = 1e-6
+FARTHEST = 1e6
+"""Limit for the sum of the absolute values in a coordinate."""
+
+ORIGIN = Coordinate((0.0,) * DIMENSIONS, ERROR_MAX, 0.0, HEIGHT_MIN)
+
+
+def raw_distance(one: Coordinate, two: Coordinate) -> float:
+    """Return the Euclidean distance plus both heights, in seconds."""
+    return dist(one.vector, two.vector) + one.height + two.height
+
+
+def distance(one: Coordinate, two: Coordinate) -> float:
+    """Estimate the round trip time between two coordinates, in seconds."""
+    raw = raw_distance(one, two)
+    adjusted = raw + one.adjustment + two.adjustment
+    return adjusted if adjusted > 0 else raw
+
+
+def is_sound(coordinate: Coordinate) -> bool:
+    """Return true if a coordinate, which may come from the network, is finite and in range."""
+    numbers = (*coordinate.vector, coordinate.error, coordinate.adjustment, coordinate.height)
+    return (
+        len(coordinate.vector) == DIMENSIONS
+        and sum(map(abs, numbers)) <= FARTHEST  # false for NaN, too
+        and 0 <= coordinate.error <= ERROR_MAX
+        and coordinate.height >= 0
+    )
+
+
+@define
+class Vivaldi:
+    """The coordinate of this member, and the recent measurements that update it."""
+
+    random: Random
+    point: Coordinate = ORIGIN
+    resets: int = 0
+    _offs: deque[float] = field(factory=lambda: deque(maxlen=ADJUSTMENT_SAMPLES))
+    _recent: dict[Name, tuple[float, ...]] = field(factory=dict)
+
+    def measure(self, name: Name, round_trip: float) -> bool:
+        """Record the round trip time to a member; return false if it is out of range."""
+        if not 0 <= round_trip <= ROUND_TRIP_MAX:
+            return False
+        self._recent[name] = (*self._recent.get(name, ()), round_trip)[-FILTER_SAMPLES:]
+        return True
+
+    def observe(self, name: Name, other: Coordinate, round_trip: float) -> bool:
+        """Update the coordinate by a round trip to `other`; return false for invalid input."""
+        if not (is_sound(other) and self.measure(name, round_trip)):
+            return False
+        usual = max(self.measured(name) or 0.0, TINY)
+        try:
+            self._move(other, usual)
+            self._adjust(other, usual)
+            self._fall()
+        except OverflowError:
+            self._reset()
+        if not is_sound(self.point):
+            self._reset()
+        return True
+
+    def measured(self, name: Name) -> float | None:
+        """Return the median of the recent round trip times to a member, or ``None``."""
+        recent = self._recent.get(name)
+        return median(recent) if recent else None
+
+    def forget(self, name: Name) -> None:
+        """Drop what was measured to a member."""
+        self._recent.pop(name, None)
+
+    def _move(self, other: Coordinate, round_trip: float) -> None:
+        """Do one step of the paper's algorithm (Figure 3)."""
+        mine, apart = self.point, distance(self.point, other)
+        wrong = abs(apart - round_trip) / round_trip
+        weight = mine.error / max(mine.error + other.error, TINY)
+        gain = ERROR_GAIN * weight
+        error = min(wrong * gain + mine.error * (1 - gain), ERROR_MAX)
+        force = FORCE_GAIN * weight * (round_trip - apart)
+        self.point = self._pushed(mine, other, force, error)
+
+    def _adjust(self, other: Coordinate, round_trip: float) -> None:
+        self._offs.append(round_trip - raw_distance(self.point, other))
+        # Half of it: the other member corrects for the other half.
+        adjustment = sum(self._offs) / (2 * ADJUSTMENT_SAMPLES)
+        mine = self.point
+        self.point = Coordinate(mine.vector, mine.error, adjustment, mine.height)
+
+    def _fall(self) -> None:
+        """Apply gravity, which grows with the distance from the origin."""
+        pull = distance(ORIGIN, self.point) / GRAVITY_RADIUS
+        self.point = self._pushed(self.point, ORIGIN, -pull * pull, self.point.error)
+
+    def _pushed(
+        self, mine: Coordinate, other: Coordinate, force: float, error: float
+    ) -> Coordinate:
+        """Move away from `other` by `force`; the height takes its part of it (§5.4)."""
+        away = _minus(mine.vector, other.vector)
+        length = hypot(*away)
+        height = mine.height
+        if length > TINY:
+            height = max((height + other.height) * force / length + height, HEIGHT_MIN)
+            unit = [part / length for part in away]
+        else:
+            unit = _direction(self.random)
+        vector = tuple([at + force * part for at, part in zip(mine.vector, unit, strict=True)])
+        return Coordinate(vector, error, mine.adjustment, height)
+
+    def _reset(self) -> None:
+        self.point = ORIGIN
+        self._offs.clear()
+        self.resets += 1
+
+
+def _direction(random: Random) -> list[float]:
+    """Return the direction in which to move away from a member with the same coordinate.
+
+    "a unit vector in a randomly chosen direction" (§2.3), another one each time: with a fixed one,
+    members with equal distances, as in one rack, converge to wrong coordinates.
+    """
+    while True:
+        away = [random.random() - 0.5 for _ in range(DIMENSIONS)]
+        length = hypot(*away)
+        if length > TINY:
+            return [part / length for part in away]
+
+
+def _minus(one: tuple[float, ...], two: tuple[float, ...]) -> list[float]:
+    return list(map(sub, one, two))

@@ -1,0 +1,39 @@
+"""The latest queries, ordered by their keys, so that a member takes each query once."""
+
+from __future__ import annotations
+
+from bisect import insort
+
+from attrs import define, field
+
+from rumor._core.messages import EventKey, Query
+
+
+@define
+class History:
+    """The latest queries."""
+
+    _ordered: list[EventKey] = field(factory=list)
+    _queries: dict[EventKey, Query] = field(factory=dict)
+    _floor: EventKey | None = None
+    """The largest key that was dropped."""
+
+    def get(self, key: EventKey) -> Query | None:
+        """Return the query with this key, or ``None`` if it is not remembered."""
+        return self._queries.get(key)
+
+    def is_new(self, key: EventKey) -> bool:
+        """Return false if the query was received before, or is too old to tell."""
+        return key not in self._queries and (self._floor is None or key > self._floor)
+
+    def add(self, query: Query, count_max: int) -> list[EventKey]:
+        """Add a query; return the keys of those that were dropped for it."""
+        insort(self._ordered, query.key)
+        self._queries[query.key] = query
+        dropped = self._ordered[: max(0, len(self._ordered) - count_max)]
+        for key in dropped:
+            del self._queries[key]
+        if dropped:
+            del self._ordered[: len(dropped)]
+            self._floor = dropped[-1]
+        return dropped

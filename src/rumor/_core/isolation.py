@@ -1,0 +1,69 @@
+"""Isolation: a member that received nothing does not trust its own accusations.
+
+Lifeguard's local health (:mod:`rumor._core.awareness`) makes a member slower to accuse when it is
+itself slow. But a member that is cut off, or whose machine was suspended, still accuses all others
+in the end. When it returns it must not persuade the others, who were connected all the time. So:
+
+- If nothing at all has arrived between the ping and the end of the period, neither an ack nor a
+  nack of a helper, the accusation concerns our own link as much as the target. We suspect the
+  target, but *withhold* the accusation: only the suspect gets it. The same holds for a death if
+  nothing has arrived since the suspicion began. As soon as another member says that the accused is
+  alive, the accusation is withdrawn.
+- The suspects could not refute while we were isolated. So their time begins again when we hear
+  again, or run again.
+
+Two members that are isolated together hear each other. For them there is the rule on the receiving
+side: a death that others report is a suspicion first (:mod:`rumor._core.updates`).
+"""
+
+from __future__ import annotations
+
+from rumor._core.probe import ask_helpers
+from rumor._core.state import Due, State
+
+SILENCE_MIN = 2
+"""Protocol periods without any message that count as isolation; a connected member receives about
+two messages in each. Only the answer to its own probe is certain, so the periods are those that
+local health has stretched."""
+
+
+def on_message(state: State) -> None:
+    """Record that a message arrived. After an isolation, restart the suspicion timeouts.
+
+    Each timeout restarts only once, so crashes are detected even where messages are rare.
+    """
+    silence = state.now - state.heard
+    state.heard = state.now
+    period = state.awareness.scale * state.config.probe_interval
+    if state.suspicions and silence > SILENCE_MIN * period:
+        for name, suspicion in state.suspicions.items():
+            if not suspicion.is_extended:
+                suspicion.is_extended = True
+                _set_start(state, name, state.now)
+
+
+def on_late_step(state: State, pause: float) -> None:
+    """Note that this process, or its machine, did not run for longer than a protocol period.
+
+    A probe that waits for its helpers asks again, because their answers may have been lost. Each
+    suspicion timeout restarts.
+
+    Both happen only once, so a member that pauses again and again still detects crashes. Later
+    pauses only postpone a suspicion timeout by their `pause` seconds.
+    """
+    probe = state.probe
+    if probe is not None and not probe.was_paused and (Due.ACK, 0) not in state.schedule:
+        probe.was_paused = True
+        probe.helpers.clear()
+        ask_helpers(state)
+    for name, suspicion in state.suspicions.items():
+        postponed = min(suspicion.started + pause, state.now)
+        _set_start(state, name, postponed if suspicion.was_paused else state.now)
+        suspicion.was_paused = True
+
+
+def _set_start(state: State, name: str, started: float) -> None:
+    """Count the timeout of a suspicion from this time."""
+    suspicion = state.suspicions[name]
+    suspicion.started = started
+    state.schedule.set((Due.SUSPICION, name), suspicion.deadline)

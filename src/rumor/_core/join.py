@@ -1,0 +1,259 @@
+"""Joining: contacting members through seeds, and members that failed.
+
+A *seed* is a host name or an address that the user configured. It may stand for several addresses,
+and for others tomorrow. So the driver resolves it again at each attempt, and any one of its
+addresses is enough:
+
+    user       core                                    driver
+      │ join ──► │                                       │
+      │          │ ◄────── SeedResolved(seed, addresses) │  for each seed, when it is resolved
+      │          │ SendRequest(Join) ──────────────────► │  to several addresses in parallel
+      │          │ ◄────────────────────── ReplyReceived │
+      │ ◄─────── │ Completed                             │  soon after the first answer
+
+A silent address does not delay the others: if no address answers within ``probe_timeout``,
+some more are tried.
+
+While the agent runs, :func:`reconnect` tries members that failed, and resolves the seeds again. So
+a partition heals, and a member that was alone finds its cluster, even if all addresses have
+changed. A failed member that no stream reaches is pinged, because only TCP may be blocked.
+
+**Which cluster?** Requests and datagrams are addressed to a member by name, and other members
+refuse them. So a member never follows a failed one's address into another cluster. Only a
+:class:`Join` is for any member, because a seed's name says nothing about the member there. If
+clusters have names, only members of the same one accept it. If they have no names, a member accepts
+a ``Join``
+
+- if the sender or the receiver knows no other members, so that nothing can be merged by mistake,
+- if the sender's user asked for it, or none of the sender's seeds has led to a member yet,
+- if it knows the sender, or
+- if both clusters have a seed in common.
+"""
+
+from __future__ import annotations
+
+from rumor._core import self_check
+from rumor._core.anti_entropy import (
+    answer_comparison,
+    answer_push,
+    continue_exchange,
+    first_request,
+    send_request,
+)
+from rumor._core.effects import Completed, ResolveSeeds, Send, SendReply
+from rumor._core.members import LIVE, update_of
+from rumor._core.messages import Compare, Health, Join, Name, Ping, Refusal, Refused, Reply
+from rumor._core.state import Contact, Due, PendingJoin, PendingRequest, PendingSeed, State
+
+PARALLEL = 8
+"""Addresses of one seed, or failed members, that are tried at the same time."""
+
+PARALLEL_UNKNOWN = 32
+"""Addresses of all seeds that :func:`reconnect` tries at the same time."""
+
+RESOLVERS = 8
+"""The average number of members that resolve their seeds in each reconnect interval."""
+
+RECENT_INTERVALS = 60
+RECENT_SPEEDUP = 4
+"""Attempts are this many times as frequent for `RECENT_INTERVALS` intervals after a failure."""
+
+FOLLOW_UP_INTERVALS = 2
+"""Gossip intervals between a successful attempt and a second exchange. The first one tells the
+members on each side that they count as dead, and the second one brings back their refutations."""
+
+
+def on_join_requested(state: State, tag: int, seeds: tuple[int, ...]) -> None:
+    """Begin a join, and remember its seeds."""
+    for seed in seeds:
+        state.seeds.pop(seed, None)
+        state.seeds[seed] = None
+    while len(state.seeds) > state.config.tuning.seeds_max:
+        del state.seeds[next(iter(state.seeds))]
+        state.counts.refused += 1
+    if state.has_left:
+        state.effects.append(Completed(tag, 0))
+        return
+    join = state.pending_joins[tag] = PendingJoin({seed: PendingSeed(PARALLEL) for seed in seeds})
+    state.schedule.set((Due.JOIN, tag), state.now + state.config.probe_timeout)
+    _complete_if_done(state, tag, join)
+
+
+def on_seed_resolved(
+    state: State, tag: int | None, seed: int, contacts: tuple[Contact, ...]
+) -> None:
+    """Try the addresses of a seed.
+
+    An address that led to this member itself before is tried again: it may be a load balancer's.
+    """
+    own = state.members.myself.address
+    others = [contact for contact in dict.fromkeys(contacts) if contact[0] != own]
+    state.random.shuffle(others)  # else all members would ask the same one
+    if tag is None:
+        _contact_unknown(state, others)
+        return
+    join = state.pending_joins.get(tag)
+    if join is not None and seed in join.seeds:
+        join.seeds[seed].untried = others
+        _try_more(state, tag, join, seed)
+        _complete_if_done(state, tag, join)
+
+
+def on_join_timer(state: State, tag: int) -> None:
+    """Complete a join that has had an answer; else try more addresses."""
+    join = state.pending_joins[tag]
+    if any(seed.has_answered for seed in join.seeds.values()):
+        _complete(state, tag, join)
+    for name, seed in join.seeds.items():
+        seed.limit += PARALLEL
+        _try_more(state, tag, join, name)
+    state.schedule.set((Due.JOIN, tag), state.now + state.config.probe_timeout)
+
+
+def on_reply(state: State, ticket: int, reply: Reply) -> None:
+    """Handle the reply to any request but a ``StreamPing``."""
+    request = state.pending_requests.pop(ticket, None)
+    if request is None:
+        return
+    if isinstance(reply, Refused):
+        _end_request(state, request, has_answered=False)
+    elif not continue_exchange(state, request, reply):
+        state.has_joined |= request.recipient is None
+        if request.timer is Due.RECONNECT and state.reconnected is None and not state.has_left:
+            state.reconnected = request.to, request.recipient
+            pause = FOLLOW_UP_INTERVALS * state.config.gossip_interval
+            state.schedule.set((Due.FOLLOW_UP, 0), state.now + pause)
+        _end_request(state, request, has_answered=True)
+
+
+def on_request_failed(state: State, ticket: int) -> None:
+    """Note that a request failed. If it belongs to no join, a timer will start the next attempt."""
+    request = state.pending_requests.pop(ticket, None)
+    if request is not None:
+        self_check.on_stream_failed(state, request.recipient)
+        _ping_if_dead(state, request.recipient)
+        _end_request(state, request, has_answered=False)
+
+
+def _ping_if_dead(state: State, name: Name | None) -> None:
+    """Tell a member in a ping that it counts as dead; if it lives, its ack refutes that.
+
+    The ping carries no other gossip, whose transmissions are saved for the living.
+    """
+    peer = None if name is None else state.members.get(name)
+    if peer is not None and peer.health is Health.DEAD and not state.has_left:
+        ping = Ping(state.next_sequence(), state.me, peer.name)
+        death = state.encode(update_of(peer))
+        state.effects.append(Send(peer.address, peer.name, ping, state.encode(ping), (death,)))
+
+
+def _end_request(state: State, request: PendingRequest, *, has_answered: bool) -> None:
+    """Go on with the join that a request belongs to."""
+    if request.join is None:
+        return
+    tag, name = request.join
+    join = state.pending_joins.get(tag)
+    if join is None:
+        return
+    seed = join.seeds[name]
+    seed.trying -= 1
+    if has_answered:
+        seed.has_answered = True
+        state.compare_next = True  # a member that joined at the same time may not know us yet
+    else:
+        _try_more(state, tag, join, name)
+    _complete_if_done(state, tag, join)
+
+
+def on_join(state: State, call: int, join: Join) -> None:
+    """Answer a member that contacts a seed's address, if it belongs to the same cluster."""
+    mine = state.members.myself
+    if (join.source, join.run_id) == (mine.name, mine.run_id):
+        state.effects.append(SendReply(call, Refused(Refusal.SELF)))
+    elif join.seeds is not None and not _may_merge(state, join.source, join.seeds):
+        state.counts.refused += 1
+        state.effects.append(SendReply(call, Refused(Refusal.OTHER_CLUSTER)))
+    elif isinstance(join.request, Compare):
+        answer_comparison(state, call, join.request)
+    else:
+        answer_push(state, call, join.request)
+
+
+def reconnect(state: State) -> None:
+    """Try failed members and the seeds again, so that a healed partition becomes one cluster.
+
+    Each failed member is tried by about one member in each interval, whatever the size of the
+    cluster, and the seeds by a few. A member that is alone tries at each probe interval.
+    """
+    config, others = state.config, state.members.others
+    interval = config.reconnect_interval if others else config.probe_interval
+    if others and state.members.died_since(state.now - RECENT_INTERVALS * interval):
+        interval /= RECENT_SPEEDUP
+    state.schedule.set((Due.RECONNECT, 0), state.now + min(interval, config.reconnect_interval))
+    if state.random.random() * others < RESOLVERS:
+        state.effects.append(ResolveSeeds())
+    chosen = [n for n in state.members.dead_names() if state.random.random() * others < 1]
+    state.random.shuffle(chosen)
+    for name in chosen[: max(0, PARALLEL - _reconnects(state, to_seeds=False))]:
+        _contact(state, (state.members.view[name].address, name))
+
+
+def follow_up(state: State) -> None:
+    """Compare lists once more with the member that an attempt to reconnect has reached."""
+    contact, state.reconnected = state.reconnected, None
+    assert contact is not None
+    send_request(state, *contact, first_request(state))
+
+
+def _contact_unknown(state: State, contacts: list[Contact]) -> None:
+    """Try addresses of a seed at which no living member is known."""
+    if not state.has_joined:
+        known = {peer.address for peer in state.members}
+        state.has_joined = any(address in known for address, _ in contacts)
+    living = {peer.address for peer in state.members if peer.health in LIVE}
+    unknown = [contact for contact in contacts if contact[0] not in living]
+    for contact in unknown[: max(0, PARALLEL_UNKNOWN - _reconnects(state, to_seeds=True))]:
+        _contact(state, contact)
+
+
+def _reconnects(state: State, *, to_seeds: bool) -> int:
+    """Return how many attempts to reconnect are under way, to seeds or to failed members."""
+    return sum(
+        request.timer is Due.RECONNECT and (request.recipient is None) is to_seeds
+        for request in state.pending_requests.values()
+    )
+
+
+def _try_more(state: State, tag: int, join: PendingJoin, name: int) -> None:
+    """Try the next addresses of a seed, unless one has answered."""
+    seed = join.seeds[name]
+    while seed.untried and seed.trying < seed.limit and not seed.has_answered:
+        to, recipient = seed.untried.pop()
+        seed.trying += 1
+        send_request(state, to, recipient, first_request(state), join=(tag, name))
+
+
+def _contact(state: State, contact: Contact) -> None:
+    """Try to reconnect to a failed member or to a seed, unless such an attempt is under way."""
+    if not any((one.to, one.recipient) == contact for one in state.pending_requests.values()):
+        send_request(state, *contact, first_request(state), timer=Due.RECONNECT)
+
+
+def _may_merge(state: State, source: Name, seeds: tuple[int, ...]) -> bool:
+    """Return true if the sender of a ``Join`` belongs to the same cluster without a name."""
+    knows_others = len(state.members) > 1
+    return not knows_others or source in state.members or any(seed in state.seeds for seed in seeds)
+
+
+def _complete_if_done(state: State, tag: int, join: PendingJoin) -> None:
+    if all(seed.is_done for seed in join.seeds.values()):
+        _complete(state, tag, join)
+        del state.pending_joins[tag]
+        state.schedule.cancel((Due.JOIN, tag))
+
+
+def _complete(state: State, tag: int, join: PendingJoin) -> None:
+    if not join.is_completed:
+        join.is_completed = True
+        answered = sum(seed.has_answered for seed in join.seeds.values())
+        state.effects.append(Completed(tag, answered))

@@ -1,0 +1,223 @@
+"""The member list, and the order of updates that decides which of two is newer (SWIM §4.2).
+
+In the paper, Alive overrides updates with a smaller incarnation, Suspect overrides Alive with the
+same or a smaller one, and Confirm ("dead") overrides both. We add two rules. A dead member may
+return with a larger incarnation; in the paper it needs a new identity. And a leave message
+overrides a death with the same incarnation, so that a member that left is not reported as failed.
+The table, where i is the incarnation of the update and j that of the record:
+
+    update  | record   Alive j    Suspect j    Dead j    Left j
+    Alive i           i > j      i > j        i > j     i > j
+    Suspect i         i >= j     i > j        i > j     i > j
+    Dead i            i >= j     i >= j       i > j     i > j
+    Left i            i >= j     i >= j       i >= j    i > j
+
+This is the lexicographic order of (incarnation, health). Since it is total, updates may arrive in
+any order, repeatedly, and through other members: all lists end with the same record.
+
+An update about an unknown member is useful only if it contains an address, as Alive does. Others
+are ignored.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container, Iterator, Mapping
+from hashlib import blake2b
+from itertools import islice
+from random import Random
+from types import MappingProxyType
+from typing import assert_never
+
+from rumor._core.messages import (
+    Alive,
+    Dead,
+    Health,
+    Incarnation,
+    Leave,
+    Name,
+    Peer,
+    Suspect,
+    Update,
+    Version,
+)
+
+LIVE = (Health.ALIVE, Health.SUSPECT)
+"""A suspect is a member like any other until it is declared dead."""
+
+CHANGES_KEPT = 256
+"""The latest changes whose names are known, so that a copy of the list is updated cheaply."""
+
+
+def supersedes(incarnation: Incarnation, health: Health, *, held: Peer | Version) -> bool:
+    """Return true if an update is newer than the record `held`, by the table above."""
+    return (incarnation, health) > (held.incarnation, held.health)
+
+
+def update_of(peer: Peer) -> Update:
+    """Return the update that leads to this record."""
+    match peer.health:
+        case Health.ALIVE:
+            return Alive(peer.name, peer.address, peer.incarnation, peer.meta, peer.run_id)
+        case Health.SUSPECT:
+            return Suspect(peer.name, peer.incarnation, peer.accuser or peer.name)
+        case Health.DEAD:
+            return Dead(peer.name, peer.incarnation, peer.accuser or peer.name)
+        case Health.LEFT:
+            return Leave(peer.name, peer.incarnation, peer.address)
+        case _:
+            assert_never(peer.health)
+
+
+def record_hash(peer: Peer | None) -> int:
+    """Return a 128-bit hash of a living member's record, and 0 for all others.
+
+    The sum of these hashes identifies a member list. It can be updated without looking at the
+    records that have not changed.
+    """
+    if peer is None or peer.health not in LIVE:
+        return 0
+    version = peer.name, peer.incarnation, int(peer.health), peer.address, peer.run_id
+    return int.from_bytes(blake2b(repr(version).encode(), digest_size=16).digest(), "big")
+
+
+class Members:
+    """The member records by name, with a list of live peers for cheap random choices."""
+
+    def __init__(self, me: Peer) -> None:
+        self.me = me.name
+        self._peers: dict[Name, Peer] = {}
+        self._live: list[Name] = []  # the other live members, in no particular order
+        self._slots: dict[Name, int] = {}  # their indexes in _live
+        self._died: dict[Name, float] = {}  # when each dead member died, the latest last
+        self._successor: tuple[int, Name | None] = (0, None)  # with the value of `changes`
+        self.view: Mapping[Name, Peer] = MappingProxyType(self._peers)
+        self.changes = 0
+        """The number of changes of any record."""
+        self._changed: deque[Name] = deque(maxlen=CHANGES_KEPT)
+        self._hash_sum = 0
+        self._hashed: dict[Name, Peer | None] = {}  # changed records, as they are in _hash_sum
+        self.put(me, 0.0)
+
+    def __len__(self) -> int:
+        return len(self._peers)
+
+    def __iter__(self) -> Iterator[Peer]:
+        return iter(self._peers.values())
+
+    def __contains__(self, name: Name) -> bool:
+        return name in self._peers
+
+    def get(self, name: Name) -> Peer | None:
+        """Return the record of a member, or ``None`` if it is unknown."""
+        return self._peers.get(name)
+
+    @property
+    def myself(self) -> Peer:
+        """The record of this member."""
+        return self._peers[self.me]
+
+    @property
+    def successor(self) -> Peer | None:
+        """The live member that follows this one in the alphabetical ring of names."""
+        changes, name = self._successor
+        if changes != self.changes:
+            later = (name for name in self._live if name > self.me)
+            name = min(later, default=None) or min(self._live, default=None)
+            self._successor = self.changes, name
+        return None if name is None else self._peers[name]
+
+    @property
+    def others(self) -> int:
+        """The number of living other members, suspects included."""
+        return len(self._live)
+
+    @property
+    def size(self) -> int:
+        """The number of living members with this one: the paper's n."""
+        return len(self._live) + 1
+
+    @property
+    def hash_sum(self) -> int:
+        """The sum of the :func:`record_hash` of all records."""
+        for name, before in self._hashed.items():
+            self._hash_sum += record_hash(self._peers.get(name)) - record_hash(before)
+        self._hashed.clear()
+        return self._hash_sum
+
+    def changed_since(self, changes: int) -> list[Name] | None:
+        """Return whose records have changed since `changes` had a value; ``None``: too many."""
+        count = self.changes - changes
+        if count > len(self._changed):
+            return None
+        return list(islice(reversed(self._changed), count))[::-1]
+
+    def put(self, peer: Peer, now: float) -> None:
+        """Add or replace a record. The caller has checked :func:`supersedes`."""
+        name = peer.name
+        self.changes += 1
+        self._changed.append(name)
+        self._hashed.setdefault(name, self._peers.get(name))
+        self._peers[name] = peer
+        self._died.pop(name, None)
+        if peer.health in LIVE:
+            if name not in self._slots and name != self.me:
+                self._slots[name] = len(self._live)
+                self._live.append(name)
+            return
+        self._remove_live(name)
+        if peer.health is Health.DEAD:
+            self._died[name] = now
+
+    def remove(self, name: Name) -> Peer:
+        """Remove the record of another member and return it."""
+        assert name != self.me
+        self.changes += 1
+        self._changed.append(name)
+        self._hashed.setdefault(name, self._peers[name])
+        self._remove_live(name)
+        self._died.pop(name, None)
+        return self._peers.pop(name)
+
+    def live_names(self) -> list[Name]:
+        """Return the names of the other live members."""
+        return list(self._live)
+
+    def sample(self, count: int, random: Random, *, without: Container[Name] = ()) -> list[Peer]:
+        """Return up to `count` different living other members, chosen at random."""
+        if len(self._live) <= 4 * count:
+            names = [name for name in self._live if name not in without]
+            random.shuffle(names)
+            return [self._peers[name] for name in names[:count]]
+        # The number of attempts is limited: in such a long list they are nearly always enough, and
+        # one helper less does no harm.
+        chosen: dict[Name, Peer] = {}
+        for _ in range(4 * count):
+            name = self._live[random.randrange(len(self._live))]
+            if name not in without:
+                chosen[name] = self._peers[name]
+            if len(chosen) == count:
+                break
+        return list(chosen.values())
+
+    def died_since(self, then: float) -> list[Name]:
+        """Return the members that died at `then` or later, the latest first."""
+        recent: list[Name] = []
+        for name in reversed(self._died):
+            if self._died[name] < then:
+                break
+            recent.append(name)
+        return recent
+
+    def dead_names(self) -> list[Name]:
+        """Return the members that failed and are not reaped yet, the earliest first."""
+        return list(self._died)
+
+    def _remove_live(self, name: Name) -> None:
+        slot = self._slots.pop(name, None)
+        if slot is None:
+            return
+        last = self._live.pop()
+        if last != name:
+            self._live[slot] = last
+            self._slots[last] = slot

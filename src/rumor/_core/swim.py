@@ -1,0 +1,476 @@
+"""Swim: one member of the cluster, as a state machine without I/O.
+
+SWIM keeps a list of the members of a group, and of those that are alive, with a load on each member
+that does not grow with the group (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent
+Infection-style Process Group Membership Protocol", DSN 2002). It has two components: a failure
+detector that probes one member in each protocol period, and a dissemination component whose updates
+are piggybacked on the detector's messages. Lifeguard (Dadgar, Phillips, Currey, arXiv 1707.00788)
+makes it robust against members that are slow, not dead.
+
+:meth:`Swim.step` takes all events that have happened, as a batch, before it fires the timers that
+are due. So after a pause of the process, queued acks are handled before a timeout can accuse
+a member. Time is the argument ``now``, in seconds, and random choices come from the argument
+``random``: the same calls return the same effects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+from random import Random
+from zlib import crc32
+
+from attrs import frozen
+
+from quorumkit._addresses import PORT_MAX
+from quorumkit._contract import HALF_DONE, ROUNDING, invalid_time, refuse_foreign
+from rumor._config import Config
+from rumor._core import (
+    anti_entropy,
+    isolation,
+    join,
+    lazy_push,
+    leave,
+    probe,
+    queries,
+    reachability,
+    records,
+    self_check,
+    updates,
+    user_events,
+)
+from rumor._core.awareness import Awareness
+from rumor._core.broadcasts import Priority
+from rumor._core.effects import Effect, SendRequest
+from rumor._core.events import (
+    AddressChanged,
+    BroadcastRequested,
+    Event,
+    ForceLeaveRequested,
+    JoinRequested,
+    LeaveRequested,
+    MetaChanged,
+    PublishRequested,
+    QueryAnswered,
+    QueryCancelled,
+    QueryRequested,
+    Received,
+    ReplyReceived,
+    RequestFailed,
+    RequestReceived,
+    SeedResolved,
+)
+from rumor._core.ledger import Ledger
+from rumor._core.members import Members, update_of
+from rumor._core.messages import (
+    META_BYTES_MAX,
+    NAME_BYTES_MAX,
+    Ack,
+    Address,
+    Alive,
+    Compare,
+    Coordinate,
+    Dead,
+    EventCount,
+    Gossip,
+    GossipItem,
+    Health,
+    IHave,
+    Join,
+    Leave,
+    Message,
+    Nack,
+    Name,
+    Peer,
+    Ping,
+    PingRequest,
+    Push,
+    Query,
+    QueryAck,
+    QueryAnswer,
+    QueryRelay,
+    RecordGossip,
+    Reply,
+    Request,
+    StreamAck,
+    StreamFailed,
+    StreamPing,
+    Suspect,
+    UserEvent,
+    is_member_host,
+)
+from rumor._core.record_set import RecordChange, RecordSet, RecordVersion
+from rumor._core.state import Due, Fault, State, Timer
+
+
+@frozen
+class Statistics:
+    """Numbers about one member. Counters start at zero with the process."""
+
+    alive: int
+    suspect: int
+    dead: int
+    left: int
+    health_score: int
+    """Local health: 0 is healthy; each point stretches the probe times by one more interval."""
+    backlog: int
+    """Updates that are still to be sent."""
+    events_waiting: int
+    """User events and queries that are still to be sent."""
+    probes: int
+    probes_failed: int
+    probes_by_stream: int
+    """Probes that were answered over a stream only: datagrams are blocked in one direction."""
+    unreachable: int
+    """Members that answer several probes in a row only through others or over a stream, and this
+    one if it is only half reachable."""
+    refutations: int
+    exchanges: int
+    refused: int
+    """New members, relays, seeds and updates that were refused because of a limit."""
+
+
+def no_tags(_meta: bytes) -> Mapping[str, str]:
+    """Return no tags, for metadata that cannot be read."""
+    return {}
+
+
+class Swim:
+    """One member: events go in, effects come out.
+
+    Args:
+        me: this member's own record, with the address at which others reach it.
+        config: times and limits.
+        now: the present time in seconds.
+        random: the source of all random choices.
+        encode: encodes a gossip item or a message (:func:`rumor.wire._codec.encode`).
+        tags_of: reads metadata, for queries with filters.
+        overhead: bytes of each datagram that the driver needs.
+        clock: the Lamport clock at which the former process of this member ended.
+        event_counts: the counts of user events at which that process ended.
+        has_cluster_name: false if clusters are distinguished by their seeds; see `join.py`.
+
+    """
+
+    def __init__(
+        self,
+        me: Peer,
+        config: Config,
+        *,
+        now: float,
+        random: Random,
+        encode: Callable[[GossipItem | Message], bytes],
+        tags_of: Callable[[bytes], Mapping[str, str]] = no_tags,
+        overhead: int = 0,
+        clock: int = 0,
+        event_counts: Iterable[EventCount] = (),
+        has_cluster_name: bool = True,
+    ) -> None:
+        if not 1 <= len(me.name.encode()) <= NAME_BYTES_MAX:
+            raise ValueError(f"the name {me.name!r} must have 1 to {NAME_BYTES_MAX} bytes")
+        _check_own_address(me.address)
+        if len(me.meta) > META_BYTES_MAX:
+            raise ValueError(f"metadata of {len(me.meta)} bytes; the limit is {META_BYTES_MAX}")
+        if me.health is not Health.ALIVE:
+            raise ValueError(f"a member starts alive, not as {me.health.name}")
+        state = self._state = State(
+            config=config,
+            random=random,
+            encode=encode,
+            members=Members(me),
+            awareness=Awareness(config.tuning.awareness_max),
+            now=now,
+            tags_of=tags_of,
+            series=crc32(f"{me.run_id} {now}".encode()),  # also new if `random` has the same seed
+            ledger=Ledger(event_counts),
+            overhead=overhead,
+            has_cluster_name=has_cluster_name,
+            clock=clock,
+            clock_before=clock,
+            sequence=random.getrandbits(32),  # so that acks for an earlier process match no probe
+        )
+        state.backlog.put(me.name, encode(update_of(me)), Priority.JOIN)
+        # Random offsets, so that members that start together do not act together.
+        for due, interval in (
+            (Due.PROBE, config.probe_interval),
+            (Due.COMPARE, config.exchange_interval),
+            (Due.RECONNECT, min(config.reconnect_interval, config.probe_interval)),
+        ):
+            state.schedule.set((due, 0), now + random.random() * interval)
+
+    def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
+        """Handle the events that have happened until `now`, then the timers that are due.
+
+        Raises:
+            ValueError: `now` goes back, or an event has a ticket that is unknown or has ended.
+            TypeError: an event, or its message, is not one of `rumor.core`.
+
+        """
+        state = self._state
+        if not state.now - ROUNDING <= now < inf:
+            raise invalid_time(now, state.now)
+        late = now - state.schedule.deadline
+        state.now = now = max(now, state.now)
+        for event in events:
+            _on_event(state, event)
+        if late > state.config.probe_interval:
+            isolation.on_late_step(state, late)
+        while now >= state.schedule.deadline and (timer := state.schedule.pop(now)) is not None:
+            _on_timer(state, timer)
+        effects = state.flush()
+        for effect in effects:
+            if type(effect) is SendRequest:
+                state.open_tickets.add(effect.ticket)
+        return effects
+
+    @property
+    def deadline(self) -> float:
+        """The time of the next call of :meth:`step` if nothing happens before; ``inf``: never."""
+        return self._state.schedule.deadline
+
+    @property
+    def members(self) -> Mapping[Name, Peer]:
+        """A live view of all known members, including this one and those that failed or left."""
+        return self._state.members.view
+
+    @property
+    def records(self) -> Mapping[Name, RecordSet]:
+        """A view of the records that live members currently publish; do not change it."""
+        return self._state.records.sets
+
+    @property
+    def changes(self) -> int:
+        """The number of changes of the member list."""
+        return self._state.members.changes
+
+    def changed_since(self, changes: int) -> list[Name] | None:
+        """Return whose records have changed since `changes` had a value; ``None``: too many."""
+        return self._state.members.changed_since(changes)
+
+    @property
+    def user_events(self) -> tuple[UserEvent, ...]:
+        """The user events that are remembered, in the order of their keys."""
+        return user_events.events_after(self._state, ())
+
+    @property
+    def event_counts(self) -> tuple[EventCount, ...]:
+        """The counts of user events, which a later process of this member should continue."""
+        return self._state.ledger.counts
+
+    @property
+    def faults(self) -> list[str]:
+        """The likely causes for which this member is only half reachable now."""
+        return [fault.value for fault in self._state.faults]
+
+    @property
+    def clock(self) -> int:
+        """The Lamport clock, which a later process of this member should continue."""
+        return self._state.clock
+
+    @property
+    def coordinate(self) -> Coordinate:
+        """The network coordinate of this member."""
+        return self._state.vivaldi.point
+
+    def coordinate_of(self, name: Name) -> Coordinate | None:
+        """Return the network coordinate of a member; ``None`` before it has sent one."""
+        return self.coordinate if name == self._state.me else self._state.coordinates.get(name)
+
+    def distance(self, name: Name) -> float | None:
+        """Return the round trip time to a member in seconds; ``None`` before it was measured."""
+        return 0.0 if name == self._state.me else self._state.vivaldi.measured(name)
+
+    def lost_probes(self) -> dict[Name, tuple[int, int]]:
+        """See `rumor._core.reachability.lost_probes`."""
+        return reachability.lost_probes(self._state)
+
+    def statistics(self) -> Statistics:
+        """Return numbers of members and of work done."""
+        state, counts = self._state, self._state.counts
+        healths = [peer.health for peer in state.members]
+        events_waiting = state.backlog.count(Priority.EVENT)
+        return Statistics(
+            alive=healths.count(Health.ALIVE),
+            suspect=healths.count(Health.SUSPECT),
+            dead=healths.count(Health.DEAD),
+            left=healths.count(Health.LEFT),
+            health_score=state.awareness.score,
+            backlog=len(state.backlog) - events_waiting,
+            events_waiting=events_waiting,
+            probes=counts.probes,
+            probes_failed=counts.probes_failed,
+            probes_by_stream=counts.probes_by_stream,
+            unreachable=reachability.unreachable(state) + bool(state.faults),
+            refutations=counts.refutations,
+            exchanges=counts.exchanges,
+            refused=counts.refused,
+        )
+
+
+def _check_own_address(address: Address) -> None:
+    if not (is_member_host(address[0]) and 1 <= address[1] <= PORT_MAX):
+        raise ValueError(
+            f"the other members would refuse the address {address}: give an IP address in "
+            f"its canonical form, and a port from 1 to {PORT_MAX}"
+        )
+
+
+def _on_event(state: State, event: Event) -> None:
+    match event:
+        case Received():
+            source, message, items = event.source, event.message, event.items
+            isolation.on_message(state)
+            if items:  # before the message, so that the answer reflects them
+                _on_items(state, message, items)
+            _on_message(state, source, message)
+            if items:
+                lazy_push.on_ihaves(state, source, message, items)
+        case RequestReceived(call, request):
+            isolation.on_message(state)
+            if not isinstance(request, Join):  # it went to a seed, not to the advertised address
+                self_check.disprove(state, Fault.ADDRESS)
+            _on_request(state, call, request)
+        case ReplyReceived(ticket, reply):
+            _end_ticket(state, ticket)
+            isolation.on_message(state)
+            _on_reply(state, ticket, reply)
+        case RequestFailed(ticket):
+            _end_ticket(state, ticket)
+            join.on_request_failed(state, ticket)
+        case SeedResolved(tag, seed, contacts):
+            join.on_seed_resolved(state, tag, seed, contacts)
+        case JoinRequested(tag, seeds):
+            join.on_join_requested(state, tag, seeds)
+        case MetaChanged(meta):
+            updates.set_meta(state, meta)
+        case AddressChanged(address):
+            _check_own_address(address)
+            updates.set_address(state, address)
+        case PublishRequested(key, value):
+            records.publish(state, key, value)
+        case BroadcastRequested(tag, name, payload):
+            user_events.broadcast(state, tag, name, payload)
+        case QueryRequested():
+            queries.send_query(state, event)
+        case QueryAnswered(query, payload):
+            queries.answer(state, query, payload)
+        case QueryCancelled(tag):
+            queries.cancel(state, tag)
+        case LeaveRequested(tag):
+            leave.on_leave_requested(state, tag)
+        case ForceLeaveRequested(tag, name):
+            leave.on_force_leave(state, tag, name)
+        case _:
+            refuse_foreign(event, "an event of rumor.core")
+
+
+def _end_ticket(state: State, ticket: int) -> None:
+    if ticket not in state.open_tickets:
+        raise ValueError(
+            f"the ticket {ticket} is unknown or has ended: each `SendRequest` ends with one "
+            f"`ReplyReceived` or one `RequestFailed`. {HALF_DONE}"
+        )
+    state.open_tickets.remove(ticket)
+
+
+def _on_items(state: State, message: Message, items: Iterable[GossipItem]) -> None:
+    for item in items:
+        match item:
+            case RecordChange() | RecordVersion():
+                if isinstance(message, RecordGossip | Ping | Ack):
+                    lazy = not isinstance(message, RecordGossip)
+                    records.on_item(state, item, message.source, lazy=lazy)
+            case Suspect() | Alive() | Dead() | Leave():
+                updates.on_update(state, item)
+            case UserEvent():
+                user_events.on_event(state, item)
+            case EventCount():
+                user_events.on_count(state, item)
+            case Query():
+                queries.on_query(state, item)
+            case IHave():
+                pass  # lazy_push handles all of them together, after the message
+            case _:
+                refuse_foreign(item, "a gossip item of rumor.core")
+
+
+def _on_message(state: State, source: Address, message: Message) -> None:
+    match message:
+        case Ping():
+            probe.on_ping(state, source, message)
+        case Ack():
+            probe.on_ack(state, message)
+            leave.on_leave_ack(state, message)
+        case Gossip() | RecordGossip():
+            pass
+        case PingRequest():
+            probe.on_ping_request(state, source, message)
+        case Nack():
+            probe.on_nack(state, message)
+        case StreamFailed():
+            self_check.on_report(state, source, message)
+        case QueryAck() | QueryAnswer():
+            queries.on_answer(state, message)
+        case QueryRelay():
+            queries.on_relay(state, message)
+        case _:
+            refuse_foreign(message, "a message of rumor.core")
+
+
+def _on_request(state: State, call: int, request: Request) -> None:
+    match request:
+        case StreamPing():
+            probe.on_stream_ping(state, call)
+        case Compare():
+            anti_entropy.answer_comparison(state, call, request)
+        case Push():
+            anti_entropy.answer_push(state, call, request)
+        case Join():
+            join.on_join(state, call, request)
+        case _:
+            refuse_foreign(request, "a request of rumor.core")
+
+
+def _on_reply(state: State, ticket: int, reply: Reply) -> None:
+    if isinstance(reply, StreamAck):
+        probe.on_stream_ack(state, ticket, reply)
+    else:
+        join.on_reply(state, ticket, reply)
+
+
+def _on_timer(state: State, timer: Timer) -> None:
+    match timer:
+        case (Due.PROBE, _):
+            probe.begin_period(state)
+        case (Due.ACK, _):
+            probe.ask_helpers(state)
+        case (Due.NACK, int(sequence)):
+            probe.send_nack(state, sequence)
+        case (Due.RELAY, int(sequence)):
+            probe.forget_relay(state, sequence)
+        case (Due.SUSPICION, str(name)):
+            updates.on_suspicion_expired(state, name)
+        case (Due.GOSSIP, _):
+            state.gossip_round()
+        case (Due.GAPS, _):
+            anti_entropy.close_gaps(state)
+        case (Due.RECORD_BATCH, _):
+            records.send_batch(state)
+        case (Due.RECORD_REQUEST, _):
+            anti_entropy.request_records(state)
+        case (Due.COMPARE, _):
+            anti_entropy.compare_soon(state)
+        case (Due.RECONNECT, _):
+            join.reconnect(state)
+        case (Due.FOLLOW_UP, _):
+            join.follow_up(state)
+        case (Due.REAP, str(name)):
+            updates.reap(state, name)
+        case (Due.JOIN, int(tag)):
+            join.on_join_timer(state, tag)
+        case (Due.LEAVE, _):
+            leave.continue_leave(state)
+        case (Due.QUERY, int(sequence)):
+            queries.close(state, sequence)
+        case _:
+            raise AssertionError(timer)

@@ -1,0 +1,157 @@
+"""User events: messages of users to all members, delivered once or reported as lost.
+
+An event is identified by its origin, a series and its number in that series
+(:mod:`rumor._core.ledger`). So two equal events are two events, also across a restart. It also
+carries the origin's Lamport clock ("Time, Clocks, and the Ordering of Events in a Distributed
+System", CACM 1978): "each process increments its clock between any two successive events", and a
+member that receives an event sets its own clock to at least the same value. So an effect has a
+later clock than its cause, and (clock, identity) is an order on which all members agree.
+
+Each member remembers the last ``events_max`` events that it has received, for members that have
+missed them. A member learns that it has missed an event in one of two ways:
+
+- *Another member's count is higher.* The fingerprint of :mod:`rumor._core.anti_entropy` covers the
+  counts, so this finds the last events of a series too, also after their origin has died. The
+  exchange brings all events that the other member remembers. The rest is lost.
+- *A later event of the series arrives.* The member asks others in each protocol period. If none has
+  the missing event after :data:`GAP_PERIODS`, it is lost.
+
+In both cases the user gets ``EventsLost``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from rumor._core.broadcasts import Priority
+from rumor._core.effects import Completed, Deliver, EventsLost
+from rumor._core.ledger import AHEAD_MAX, SERIES_MAX, Series, SeriesKey
+from rumor._core.messages import EventCount, UserEvent
+from rumor._core.state import LEAP_MAX, Due, Gap, State
+
+GAP_PERIODS = 8
+"""Protocol periods for which a member tries to get an event that it has missed."""
+
+
+def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
+    """Send a user event to all members, unless too many are waiting."""
+    if is_overloaded(state):
+        state.effects.append(Completed(tag, 0))
+        return
+    mine = state.ledger.get((state.me, state.series))
+    if mine is None:  # there was no event yet, or none for so long that the series was dropped
+        state.series += 1
+    number = 1 if mine is None else mine.highest + 1
+    on_event(state, UserEvent(state.clock + 1, state.me, state.series, number, name, payload))
+    state.effects.append(Completed(tag, 1))
+
+
+def on_event(state: State, event: UserEvent) -> None:
+    """Deliver an event, remember it and pass it on, if it is new."""
+    if not advance_clock(state, event.clock) or not state.ledger.is_new(*event.key):
+        return
+    key = event.origin, event.series
+    series = state.ledger.open(key, event.clock)
+    if series is None:
+        return
+    series.add(event.sequence)
+    state.effects.append(Deliver(event))
+    state.user_events[event.key] = event
+    state.backlog.put(event.key, state.encode(event), Priority.EVENT)
+    if len(state.user_events) > state.config.events_max:
+        oldest = next(iter(state.user_events))
+        del state.user_events[oldest]
+        state.stop_spreading(oldest)
+    if len(series.ahead) > AHEAD_MAX:
+        _report(state, series.give_up(series.highest))
+    _watch_gap(state, key, series)
+
+
+def is_overloaded(state: State) -> bool:
+    """Return true if so many events wait to be sent that the user has to wait, too."""
+    waiting_max = max(1, state.config.events_max // 2)
+    return state.members.others > 0 and state.backlog.count(Priority.EVENT) >= waiting_max
+
+
+def advance_clock(state: State, clock: int) -> bool:
+    """Set the clock to at least this value; return false if the value is refused."""
+    if clock > state.clock + LEAP_MAX:
+        state.counts.refused += 1
+        return False
+    state.clock = max(state.clock, clock)
+    return True
+
+
+# --- exchanges --------------------------------------------------------------------------------
+
+
+def events_after(state: State, counts: Iterable[EventCount]) -> tuple[UserEvent, ...]:
+    """Return the remembered events that a member with these counts may lack, in their order."""
+    theirs = {(one.name, one.series): one.count for one in counts}
+    return tuple(
+        event
+        for _, event in sorted(state.user_events.items())
+        if event.sequence > theirs.get((event.origin, event.series), 0)
+    )
+
+
+def before_exchange(state: State, counts: tuple[EventCount, ...]) -> None:
+    """Add the series of another member, so that their events are accepted.
+
+    A process that sent events before it knew the cluster's clock gave its series an early one.
+    Full ledgers would drop that series at once, so it gets the present clock.
+    """
+    mine = state.me, state.series
+    if len(state.ledger) < SERIES_MAX <= len(counts) and state.ledger.get(mine) is not None:
+        state.ledger.open(mine, state.clock + 1)
+    for one in counts:
+        if advance_clock(state, one.clock):
+            state.ledger.open((one.name, one.series), one.clock)
+
+
+def after_exchange(state: State, counts: Iterable[EventCount]) -> None:
+    """Report the events that another member has counted, and no longer remembers."""
+    found = ((state.ledger.open((one.name, one.series)), one.count) for one in counts)
+    _report(state, sum(series.give_up(count) for series, count in found if series is not None))
+
+
+# --- gaps -------------------------------------------------------------------------------------
+
+
+def on_count(state: State, count: EventCount) -> None:
+    """Note a count that came in a datagram, without the events."""
+    key = count.name, count.series
+    series = state.ledger.open(key, count.clock) if advance_clock(state, count.clock) else None
+    if series is not None:
+        series.highest = max(series.highest, count.count)
+        _watch_gap(state, key, series)
+
+
+def review_gaps(state: State) -> bool:
+    """Give up the gaps that are too old; return true if a gap has lasted for a whole period."""
+    gaps, state.gaps = state.gaps, {}
+    lost = 0
+    for key, gap in gaps.items():
+        series = state.ledger.open(key)
+        if series is None:
+            continue
+        if gap.periods >= GAP_PERIODS:
+            lost += series.give_up(gap.highest)
+        if series.count < gap.highest:
+            state.gaps[key] = Gap(gap.highest, gap.periods + 1)
+        _watch_gap(state, key, series)
+    _report(state, lost)
+    return any(gap.periods > 1 for gap in state.gaps.values())
+
+
+def _watch_gap(state: State, key: SeriesKey, series: Series) -> None:
+    """Review a series in each period while events of it are missing."""
+    if series.count < series.highest:
+        state.gaps.setdefault(key, Gap(series.highest))
+        if (Due.GAPS, 0) not in state.schedule:
+            state.schedule.set((Due.GAPS, 0), state.now + state.config.probe_interval)
+
+
+def _report(state: State, lost: int) -> None:
+    if lost:
+        state.effects.append(EventsLost(lost))

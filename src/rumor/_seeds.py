@@ -1,0 +1,150 @@
+"""Seeds: where an agent looks for the members of its cluster.
+
+    ("10.0.0.1", 7946)                  an address
+    ("gossip.example.org", 7946)        a host name: all of its A and AAAA records
+    "gossip.example.org:7946"           the same as one text
+    "_gossip._tcp.example.org"          the SRV records of a service (RFC 2782): hosts and ports
+    find_members                        an async function that returns any of the above
+
+Seeds are kept as they were configured, and resolved at each attempt. So the agent finds members
+that have moved, and a name that does not resolve now may do so later. While a seed cannot be
+resolved, its last addresses are used. SRV records need the extra `quorumkit[dns]`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, TypeAlias
+from zlib import crc32
+
+import trio
+
+from quorumkit._addresses import check_address, format_address, is_srv_name, parse_address
+from quorumkit._dialler.on_trio import look_up
+from quorumkit._dialler.policy import LOOKUP_SECONDS_MAX
+from quorumkit._listeners import plain_host
+from rumor._core.messages import Address
+from rumor._errors import ConfigError
+
+Discovery: TypeAlias = Callable[[], Awaitable[Iterable["Address | str"]]]
+"""An async function that returns seeds, for example from the API of a cloud."""
+
+Seed: TypeAlias = Address | str | Discovery
+"""An `Address`, a text that names one, or a `Discovery`."""
+
+ADDRESSES_MAX: Final = 1_024
+"""Addresses of one seed; more are ignored."""
+
+SRV_SECONDS: Final = 15.0
+"""Limit for the SRV records of a seed; it leaves time to pass two silent name servers."""
+
+STRAGGLER_SECONDS: Final = 2.0
+"""Limit for the other host names of a seed, once one of them is resolved."""
+
+
+class ResolveError(Exception):
+    """A seed has no address now; the message says why."""
+
+
+def check_seed(seed: Seed) -> Seed:
+    """Return a seed unchanged, or raise :class:`~rumor.ConfigError` if it is invalid."""
+    if callable(seed):
+        return seed
+    try:
+        if isinstance(seed, str):
+            if not is_srv_name(seed):
+                parse_address(seed)
+        elif [type(part) for part in seed] == [str, int]:
+            check_address(*seed)
+        else:
+            raise ValueError(f"{seed!r} is not a host and a port number")  # noqa: TRY301
+    except (TypeError, ValueError) as error:
+        raise ConfigError(f"seed {seed!r}: {error}") from error
+    return seed
+
+
+def seed_text(seed: Seed) -> str:
+    """Return a seed as text, for logs and errors."""
+    if callable(seed):
+        return getattr(seed, "__qualname__", type(seed).__qualname__)
+    return seed if isinstance(seed, str) else format_address(seed)
+
+
+def seed_checksum(seed: Seed) -> int:
+    """Return the number by which the core knows a seed; it is equal at all members."""
+    return crc32(seed_text(seed).encode())
+
+
+async def resolve(seed: Seed) -> list[Address]:
+    """Return all addresses of a seed.
+
+    Raises:
+        ResolveError: it has none, or the answer takes too long.
+
+    """
+    try:
+        with trio.fail_after(LOOKUP_SECONDS_MAX):
+            found = await _resolve(seed)
+    except trio.TooSlowError:
+        raise ResolveError(f"not resolved within {LOOKUP_SECONDS_MAX:g} s") from None
+    return list(dict.fromkeys(found))[:ADDRESSES_MAX]
+
+
+async def _resolve(seed: Seed) -> list[Address]:
+    if callable(seed):
+        return await _resolve_any(await _discover(seed))
+    if isinstance(seed, str) and is_srv_name(seed):
+        return await _resolve_any(await _look_up_service(seed))
+    return await _look_up_host(parse_address(seed) if isinstance(seed, str) else seed)
+
+
+async def _resolve_any(seeds: Iterable[Seed]) -> list[Address]:
+    """Resolve several seeds in parallel; fail only if none has an address."""
+    found: list[Address] = []
+    problems: list[str] = []
+
+    async def one(seed: Seed) -> None:
+        try:
+            found.extend(await _resolve(seed))
+        except ResolveError as error:
+            problems.append(f"{seed_text(seed)}: {error}")
+        else:
+            scope = nursery.cancel_scope
+            scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_SECONDS)
+
+    async with trio.open_nursery() as nursery:
+        for seed in seeds:
+            nursery.start_soon(one, seed)
+    if not found:
+        raise ResolveError("; ".join(problems) or "it has no members now")
+    return found
+
+
+async def _discover(discovery: Discovery) -> list[Seed]:
+    try:
+        return [check_seed(seed) for seed in await discovery() if not callable(seed)]
+    except Exception as error:
+        raise ResolveError(f"{type(error).__name__}: {error}") from error
+
+
+async def _look_up_host(address: Address) -> list[Address]:
+    try:
+        hosts = await look_up(address)
+    except (OSError, UnicodeError) as error:
+        raise ResolveError(getattr(error, "strerror", None) or str(error)) from error
+    return [(plain_host(host), address[1]) for host in hosts]
+
+
+async def _look_up_service(name: str) -> list[Seed]:
+    """Return host and port of each SRV record, those with the best priority first."""
+    try:
+        import dns.asyncresolver  # noqa: PLC0415  # an optional dependency
+        import dns.exception  # noqa: PLC0415
+    except ImportError as error:
+        raise ResolveError("SRV records need the extra: pip install 'quorumkit[dns]'") from error
+    try:
+        answer = await dns.asyncresolver.resolve(name, "SRV", lifetime=SRV_SECONDS, search=True)
+    except dns.exception.DNSException as error:
+        raise ResolveError(f"no SRV records: {error}") from error
+    records = sorted(answer, key=lambda record: (record.priority, -record.weight))
+    return [(record.target.to_text(omit_final_dot=True), record.port) for record in records]

@@ -1,0 +1,270 @@
+"""The driver: the loop of one agent under trio.
+
+It passes events to the core and carries out its effects; the rules are in :mod:`rumor.core`.
+It has one rule of its own: it takes all datagrams that have arrived before a timer fires. So
+after a pause of the process, queued acks are handled before timeouts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from itertools import chain, count
+from types import MappingProxyType
+
+import trio
+
+from rumor._config import Config
+from rumor._core.effects import (
+    CollectAnswer,
+    Completed,
+    Deliver,
+    Effect,
+    EventsLost,
+    RecordChanged,
+    Reject,
+    ResolveSeeds,
+    Send,
+    SendReply,
+    SendRequest,
+)
+from rumor._core.events import (
+    AddressChanged,
+    Event,
+    QueryAnswered,
+    QueryCancelled,
+    QueryRequested,
+    ReplyReceived,
+    RequestFailed,
+    RequestReceived,
+)
+from rumor._core.members import LIVE
+from rumor._core.messages import Health, Name, Peer, Query, Reply, Request, UserEvent
+from rumor._core.swim import Swim
+from rumor._errors import (
+    AgentClosed,
+    Overloaded,
+)
+from rumor._keyring import Keyring
+from rumor._trio.alarm import Alarm
+from rumor._trio.datagrams import DatagramTransport
+from rumor._trio.keys import KEYS_QUERY, KEYS_RELAYS, RESERVED, ClusterKeys
+from rumor._trio.own_name import LOOKUP_INTERVAL, OwnName
+from rumor._trio.pending_call import PendingCall
+from rumor._trio.polls import Poll, Question, query_requested
+from rumor._trio.seed_list import SeedList
+from rumor._trio.snapshot_writer import SnapshotWriter
+from rumor._trio.stream_transport import StreamTransport
+from rumor._trio.subscription import Publisher
+from rumor._trio.view import Member
+
+INBOX_MAX = 4_096
+"""Datagrams that are read from the socket in one batch."""
+
+CONFLICT_INTERVALS = 3
+"""A conflict is over if it was not reported again for this many intervals."""
+
+
+class Driver:
+    """Runs the core of one member; :class:`~rumor.Agent` adds the methods for users."""
+
+    def __init__(
+        self,
+        swim: Swim,
+        datagrams: DatagramTransport,
+        config: Config,
+        nursery: trio.Nursery,
+        *,
+        keyring: Keyring | None = None,
+        snapshot: SnapshotWriter | None = None,
+        own_name: OwnName | None = None,
+    ) -> None:
+        (self._name,) = swim.members
+        self._own_name = own_name
+        self._swim = swim
+        self._datagrams = datagrams
+        self._port = datagrams.port
+        self._streams = StreamTransport(datagrams, config, self._answer)
+        self._seeds = SeedList(config.tuning.seeds_max)
+        self._snapshot = snapshot
+        self._config = config
+        self._nursery = nursery
+        self._alarm = Alarm(swim.deadline)
+        self._clock = trio.lowlevel.current_clock()
+        self._deferred: list[Event] = []
+        self._numbers = count(1)
+        self._calls: dict[int, PendingCall] = {}
+        self._publisher = Publisher(
+            self._name,
+            max(config.tuning.subscriber_events_max, 2 * config.events_max),
+            CONFLICT_INTERVALS * config.tuning.conflict_interval,
+        )
+        self._polls: dict[int, Poll] = {}
+        self._keys: ClusterKeys | None = None
+        if keyring is not None:
+            self._keys = ClusterKeys(keyring, self._ask_keys, self.living, self._failed)
+        self._replies: dict[int, Reply] = {}
+        self._members: tuple[int, MappingProxyType[Name, Member]] = (-1, MappingProxyType({}))
+        self._closed = False
+
+    @property
+    def name(self) -> Name:
+        """The name of this member."""
+        return self._name
+
+    @property
+    def _me(self) -> Peer:
+        return self._swim.members[self._name]
+
+    def living(self) -> list[Name]:
+        """Return the names of the alive and suspected members, this one included."""
+        return [peer.name for peer in self._swim.members.values() if peer.health in LIVE]
+
+    def _failed(self) -> list[Name]:
+        return [peer.name for peer in self._swim.members.values() if peer.health is Health.DEAD]
+
+    # --- the loop ------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Handle datagrams and timers until cancelled."""
+        if self._snapshot is not None:
+            self._nursery.start_soon(self._snapshot.run)
+        if self._own_name is not None:
+            self._nursery.start_soon(self._follow_own_name, self._own_name)
+        self._nursery.start_soon(trio.serve_listeners, self._streams.serve, [self._port.listener])
+        self._nursery.start_soon(self._alarm.run, self._step)
+        while True:
+            await self._port.wait_readable()
+            self._step()
+
+    def _forget_losses(self) -> None:
+        """Tell no later subscription of the user events that were lost until now."""
+        self._publisher.lost = 0
+
+    def close(self) -> None:
+        """End all subscriptions, calls and polls."""
+        self._closed = True
+        for call in self._calls.values():
+            call.complete(None)
+        self._publisher.close()
+        for poll in self._polls.values():
+            poll.close()
+
+    def _step(self, *events: Event) -> None:
+        """Pass the datagrams that have arrived and these events to the core."""
+        now = self._clock.current_time()
+        is_urgent = bool(events) or now >= self._alarm.deadline
+        received = self._datagrams.receive(INBOX_MAX, drain=is_urgent)
+        for effect in self._swim.step((*received, *events), now=now):
+            self._perform(effect)
+        if self._deferred:
+            deferred, self._deferred = self._deferred, []
+            self._step(*deferred)
+        self._alarm.set(self._swim.deadline)
+
+    def _begin(self, event: Event, number: int) -> PendingCall:
+        call = self._calls[number] = PendingCall()
+        self._step(event)
+        return call
+
+    async def _wait(self, call: PendingCall, number: int) -> int:
+        try:
+            return await call.wait()
+        finally:
+            del self._calls[number]
+
+    def _perform(self, effect: Effect) -> None:
+        match effect:
+            case Send():
+                self._datagrams.send(effect)
+            case SendRequest():
+                self._nursery.start_soon(self._request, effect)
+            case SendReply(number, reply):
+                self._replies[number] = reply
+            case ResolveSeeds():
+                for checksum in self._seeds.idle():
+                    self._nursery.start_soon(self._resolve, None, checksum)
+            case RecordChanged() | EventsLost():
+                self._publisher.publish(effect)
+            case Deliver(event):
+                self._deliver(event)
+            case CollectAnswer(tag, source, payload):
+                self._polls[tag].put_nowait(source, payload)
+            case Reject(tag):
+                self._polls[tag].reject()
+            case Completed(tag, answered):
+                if (call := self._calls.get(tag)) is not None:
+                    call.complete(answered)
+                elif (poll := self._polls.get(tag)) is not None:
+                    poll.close()
+            case _:
+                if self._snapshot is not None:
+                    self._snapshot.note(effect.member.name)
+                self._publisher.notify(effect)
+
+    def _deliver(self, event: UserEvent | Query) -> None:
+        """Answer queries to the agent itself; pass everything else to the user."""
+        if isinstance(event, UserEvent):
+            self._publisher.publish(event)
+        elif not event.name.startswith(RESERVED):
+            self._publisher.publish(Question(event, self._reply))
+        elif self._keys is not None and event.name == KEYS_QUERY:
+            self._deferred.append(QueryAnswered(event, self._keys.execute(event)))
+
+    @asynccontextmanager
+    async def _poll(self, event: QueryRequested) -> AsyncIterator[Poll]:
+        self._check_open()
+        number = event.tag
+        poll = self._polls[number] = Poll()
+        try:
+            self._step(event)
+            if poll.is_rejected:
+                raise Overloaded("too many queries or events are under way: try again")
+            yield poll
+        finally:
+            if not self._closed:
+                self._step(QueryCancelled(number))
+            del self._polls[number]
+
+    def _ask_keys(self, payload: bytes, names: Sequence[Name]) -> AbstractAsyncContextManager[Poll]:
+        number, me = next(self._numbers), self._swim.members[self.name]
+        event = query_requested(number, me, KEYS_QUERY, payload, names=names, relays=KEYS_RELAYS)
+        return self._poll(event)
+
+    def _reply(self, query: Query, payload: bytes) -> None:
+        self._check_open(left_is_fine=True)
+        self._step(QueryAnswered(query, payload))
+
+    # --- the network ---------------------------------------------------------------------------
+
+    async def _resolve(self, tag: int | None, checksum: int) -> None:
+        resolved = await self._seeds.resolve(tag, checksum)
+        if self._own_name is not None:  # before the seed hears of this member
+            self._update_address(self._own_name)
+        self._step(resolved)
+
+    async def _follow_own_name(self, own_name: OwnName) -> None:
+        while True:
+            await trio.sleep(LOOKUP_INTERVAL)
+            await own_name.look_up()
+            self._update_address(own_name)
+
+    def _update_address(self, own_name: OwnName) -> None:
+        members = (peer.address for peer in self._swim.members.values() if peer is not self._me)
+        address = own_name.choose(self._me.address, chain(self._seeds.addresses(), members))
+        self._step(AddressChanged(address))
+
+    async def _request(self, request: SendRequest) -> None:
+        reply, ticket = await self._streams.send(request), request.ticket
+        self._step(RequestFailed(ticket) if reply is None else ReplyReceived(ticket, reply))
+
+    def _answer(self, request: Request) -> Reply:
+        number = next(self._numbers)
+        self._step(RequestReceived(number, request))
+        return self._replies.pop(number)
+
+    def _check_open(self, *, left_is_fine: bool = False) -> None:
+        if self._closed:
+            raise AgentClosed(f"{self.name} is closed: open a new agent")
+        if not left_is_fine and self._swim.members[self.name].health is Health.LEFT:
+            raise AgentClosed(f"{self.name} has left: open a new agent")

@@ -1,0 +1,263 @@
+"""Key operations on all members of a running cluster.
+
+Each operation is a query (:mod:`rumor._core.queries`), so it is encrypted with the present key, and
+each member reports its result. A rotation takes three operations, each finished on all members
+before the next begins: *install* the new key, *use* it, and *remove* the old one. Before `use` and
+`remove` the keys of all members are listed: an operation that would lock one out is not sent. Nor
+is it while any member counts another as failed, because that one may only be cut off, with the old
+key. All members are asked for this, since a newcomer does not learn of earlier failures.
+
+An answer is the members' keys by their fingerprints, the primary one first, and an error if there
+was one::
+
+    count(1) fingerprint(8) … text
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from types import MappingProxyType
+from typing import Final
+
+from attrs import define, field, frozen
+
+from rumor._core.messages import EventKey, Name, Query
+from rumor._errors import ConfigError, KeysIncomplete, ProtocolError
+from rumor._keyring import FINGERPRINT_BYTES, Keyring
+from rumor._trio.polls import Poll, Response
+
+RESERVED: Final = "_rumor."
+"""The prefix of the agents' internal queries, which users do not receive."""
+
+KEYS_QUERY: Final = "_rumor.keys"
+"""The name of the queries that carry key operations."""
+
+KEYS_RELAYS: Final = 2
+"""The number of members that relay each answer."""
+
+ATTEMPTS: Final = 3
+"""The number of times that an operation is sent to members that do not answer."""
+
+NAMES_BYTES_MAX: Final = 400
+"""An operation is repeated only for the missing members if their names fit into this."""
+
+ERROR_BYTES_MAX: Final = 200
+
+LIST, INSTALL, USE, REMOVE = b"l", b"i", b"u", b"r"
+CHECK = b"c"
+"""Like `LIST`, but it fails at a member that counts another as failed."""
+_REPEAT = "Repeat the call when all members answer"
+
+
+@frozen
+class Held:
+    """The fingerprints of the keys of one member, the primary one first."""
+
+    fingerprints: tuple[str, ...]
+    error: str = ""
+
+
+@frozen
+class KeyReport:
+    """The result of one key operation."""
+
+    held: Mapping[Name, Held]
+    """The present keys of each member that answered."""
+    silent: tuple[Name, ...]
+    """Members that did not answer; their keys are unknown."""
+
+    @property
+    def failed(self) -> Mapping[Name, str]:
+        """The error of each member at which the operation failed."""
+        return {name: held.error for name, held in self.held.items() if held.error}
+
+    @property
+    def is_complete(self) -> bool:
+        """True if every living member has carried out the operation."""
+        return not self.silent and not self.failed
+
+    @property
+    def keys(self) -> Mapping[str, int]:
+        """The number of members that have each key, by fingerprint."""
+        return Counter(each for held in self.held.values() for each in held.fingerprints)
+
+    @property
+    def primary(self) -> Mapping[str, int]:
+        """The number of members that encrypt with each key, by fingerprint."""
+        return Counter(held.fingerprints[0] for held in self.held.values())
+
+    def __str__(self) -> str:
+        total = len(self.held) + len(self.silent)
+        parts = [f"{len(self.held) - len(self.failed)} of {total} members succeeded"]
+        parts += [f"{name} could not: {error}" for name, error in sorted(self.failed.items())]
+        if self.silent:
+            parts.append(f"no answer from {', '.join(self.silent)}")
+        return "; ".join(parts)
+
+
+@define
+class ClusterKeys:
+    """Operations on the keyrings of all members; see :attr:`rumor.Agent.keys`."""
+
+    _keyring: Keyring
+    _ask: Callable[[bytes, Sequence[Name]], AbstractAsyncContextManager[Poll]]
+    """Sends an operation to these members, or to all if there are no names."""
+    _living: Callable[[], list[Name]]
+    _failed: Callable[[], list[Name]]
+    _last: EventKey | None = field(default=None, init=False)
+    """The latest operation that was carried out; older ones that arrive late are refused."""
+
+    async def list(self) -> KeyReport:
+        """Return the keys of all members."""
+        return await self._order(LIST)
+
+    async def install(self, key: bytes) -> KeyReport:
+        """Let all members decrypt with this key, too.
+
+        Raises :class:`~rumor.KeysIncomplete` if not all living members did; call it again.
+        """
+        return _checked("install", await self._order(INSTALL, _sound(key)), "no member uses it yet")
+
+    async def use(self, key: bytes, *, force: bool = False) -> KeyReport:
+        """Let all members encrypt with this key, if all hold it.
+
+        Raises :class:`~rumor.KeysIncomplete` if they do not, if it failed at some, or while
+        a member counts as failed, unless `force` accepts that it stays outside.
+        """
+        wanted = Keyring.fingerprint(_sound(key))
+        held = await self._list_before("use", force=force)
+        lacking = [name for name, each in held.held.items() if wanted not in each.fingerprints]
+        if lacking:
+            raise KeysIncomplete(
+                f"use: {', '.join(lacking)} would be cut off, for lack of the key {wanted}; "
+                f"install it first",
+                held,
+            )
+        return _checked("use", await self._order(USE, key), "all of them read both keys")
+
+    async def remove(self, key: bytes, *, force: bool = False) -> KeyReport:
+        """Remove a key from all members, unless a member encrypts with it.
+
+        Raises :class:`~rumor.KeysIncomplete` if one does, if it failed at some, or while a
+        member counts as failed, unless `force` accepts that it stays outside.
+        """
+        return await self._remove(Keyring.fingerprint(_sound(key)), force=force)
+
+    async def rotate(self, key: bytes, *, force: bool = False) -> KeyReport:
+        """Install a new key everywhere, use it everywhere, remove all others everywhere.
+
+        Raises :class:`~rumor.KeysIncomplete` as soon as a step is not finished everywhere;
+        the cluster keeps working, and the call may be repeated. For `force` see :meth:`use`.
+        """
+        await self.install(key)
+        report = await self.use(key, force=force)
+        for other in sorted(report.keys.keys() - {Keyring.fingerprint(key)}):
+            report = await self._remove(other, force=force)
+        return report
+
+    def execute(self, query: Query) -> bytes:
+        """Carry out the operation in a query, and return the answer."""
+        error = ""
+        try:
+            self._obey(query)
+        except ConfigError as refused:
+            error = str(refused)
+        ring = self._keyring
+        keys = (ring.primary, *(key for key in ring.keys if key != ring.primary))
+        prints = b"".join(bytes.fromhex(ring.fingerprint(key)) for key in keys)
+        return bytes((len(keys),)) + prints + error.encode()[:ERROR_BYTES_MAX]
+
+    def _obey(self, query: Query) -> None:
+        order, key = query.payload[:1], query.payload[1:]
+        if order == CHECK and (failed := self._failed()):
+            raise ConfigError(f"it counts {', '.join(failed)} as failed")
+        if order in (LIST, CHECK):
+            return
+        if self._last is not None and query.key < self._last:
+            raise ConfigError("a later order came first")
+        self._last = query.key
+        match order:
+            case b"i":
+                self._keyring.install(key)
+            case b"u":
+                self._keyring.use(key)
+            case b"r":
+                for each in self._keyring.keys:
+                    if self._keyring.fingerprint(each) == key.hex():
+                        self._keyring.remove(each)
+            case _:
+                raise ConfigError(f"unknown order {order!r}")
+
+    async def _remove(self, wanted: str, *, force: bool) -> KeyReport:
+        """Let all members remove a key that we may not hold ourselves, by its fingerprint."""
+        held = await self._list_before("remove", force=force)
+        using = [name for name, each in held.held.items() if each.fingerprints[0] == wanted]
+        if using:
+            raise KeysIncomplete(
+                f"remove: {', '.join(using)} would be cut off, because they use the key {wanted}; "
+                f"let them use another one first",
+                held,
+            )
+        report = await self._order(REMOVE, bytes.fromhex(wanted))
+        return _checked("remove", report, "no member uses it any more")
+
+    async def _list_before(self, step: str, *, force: bool) -> KeyReport:
+        """Return the keys of all members, or refuse the step if those of one are unknown."""
+        report = await self._order(LIST if force else CHECK)
+        if report.failed:
+            raise KeysIncomplete(
+                f"{step}: {report}. A failed member that still runs would be cut off for good. "
+                f"Repeat the call when it has returned, or was dismissed at the members that count "
+                f"it as failed, or with `force`",
+                report,
+            )
+        if not report.is_complete:
+            raise KeysIncomplete(f"{step}: {report}. {_REPEAT}", report)
+        return report
+
+    async def _order(self, order: bytes, key: bytes = b"") -> KeyReport:
+        """Send an operation to all members, and again to those that do not answer."""
+        held: dict[Name, Held] = {}
+        for attempt in range(ATTEMPTS):
+            silent = [name for name in self._living() if name not in held]
+            if not silent:
+                break
+            few = attempt > 0 and sum(map(len, silent)) + 6 * len(silent) <= NAMES_BYTES_MAX
+            async with self._ask(order + key, silent if few else ()) as poll:
+                async for response in poll:
+                    held[response.source] = _read(response)
+                    if all(name in held for name in self._living()):
+                        break
+        silent = [name for name in self._living() if name not in held]
+        return KeyReport(MappingProxyType(held), tuple(silent))
+
+
+def _read(response: Response) -> Held:
+    """Read an answer; one that cannot be read is a failure like any other."""
+    try:
+        return parse_answer(response.payload)
+    except ProtocolError as error:
+        return Held(("?",), str(error))
+
+
+def parse_answer(payload: bytes) -> Held:
+    """Read an answer, or raise :class:`~rumor.ProtocolError`."""
+    count = payload[0] if payload else 0
+    end = 1 + count * FINGERPRINT_BYTES
+    if count == 0 or len(payload) < end:
+        raise ProtocolError("expected the fingerprints of one key at least")
+    prints = [payload[at : at + FINGERPRINT_BYTES].hex() for at in range(1, end, FINGERPRINT_BYTES)]
+    return Held(tuple(prints), payload[end:].decode(errors="replace"))
+
+
+def _checked(step: str, report: KeyReport, state: str) -> KeyReport:
+    if not report.is_complete:
+        raise KeysIncomplete(f"{step}: {report}; {state}. {_REPEAT}", report, has_begun=True)
+    return report
+
+
+def _sound(key: bytes) -> bytes:
+    Keyring.check(key)
+    return key

@@ -1,0 +1,153 @@
+"""Queries as users see them: polls for their own, and questions from others."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from types import MappingProxyType
+from typing import Self
+
+import trio
+from attrs import frozen
+
+from rumor._core.events import QueryRequested
+from rumor._core.messages import Name, Peer, Query
+from rumor._errors import ProtocolError, QueryInvalid
+from rumor.wire._encoding import encoded_fields
+from rumor.wire._fields import NATURAL_MAX, check_answer, gossip_item
+
+TIMEOUT_MAX = 3_600.0
+"""Limit for the timeout of a query, in seconds."""
+
+
+@frozen
+class Response:
+    """The answer of one member."""
+
+    source: Name
+    payload: bytes
+
+
+class Poll:
+    """A query of this agent: an asynchronous iterator over the answers, as they arrive.
+
+    It ends when the time of the query is up. Each member answers at most once. Members that do not
+    answer, or whose answer was lost, are missing.
+    """
+
+    def __init__(self) -> None:
+        self.acknowledged: dict[Name, None] = {}
+        """The members that acknowledged the query so far, if that was requested."""
+        self.is_rejected = False
+        """True if the query was not sent, because of a limit."""
+        self._answers: deque[Response] = deque()  # the core limits them to `answers_max`
+        self._closed = False
+        self._changed = trio.Event()
+
+    def put_nowait(self, source: Name, payload: bytes | None) -> None:
+        """Add an answer, or an acknowledgement if `payload` is ``None``."""
+        if payload is None:
+            self.acknowledged[source] = None
+        else:
+            self._answers.append(Response(source, payload))
+            self._changed.set()
+
+    def reject(self) -> None:
+        """Note that the query was not sent."""
+        self.is_rejected = True
+        self.close()
+
+    def close(self) -> None:
+        """End the iteration after the answers that were not read yet."""
+        self._closed = True
+        self._changed.set()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Response:
+        """Wait for the next answer."""
+        await trio.lowlevel.checkpoint()
+        while not self._answers:
+            if self._closed:
+                raise StopAsyncIteration
+            self._changed = trio.Event()
+            await self._changed.wait()
+        return self._answers.popleft()
+
+
+class Question:
+    """A query that this member may answer: ``await question.answer(...)``."""
+
+    def __init__(self, query: Query, reply: Callable[[Query, bytes], None]) -> None:
+        self._query = query
+        self._reply = reply
+
+    def __repr__(self) -> str:
+        return f"<Question {self.name!r} of {self.origin!r}>"
+
+    @property
+    def origin(self) -> Name:
+        """The member that sent the query."""
+        return self._query.origin
+
+    @property
+    def name(self) -> str:
+        """The name of the query."""
+        return self._query.name
+
+    @property
+    def payload(self) -> bytes:
+        """The query's payload."""
+        return self._query.payload
+
+    async def answer(self, payload: bytes = b"") -> None:
+        """Answer. Only the first answer counts, and none after the time of the query is up.
+
+        Raises :class:`~rumor.QueryInvalid` if the payload takes more than 768 bytes, and
+        :class:`~rumor.AgentClosed` if the agent was closed.
+        """
+        try:
+            self._reply(self._query, check_answer(payload))
+        except ProtocolError as error:
+            raise QueryInvalid(f"{error}: shorten the answer") from error
+        await trio.lowlevel.checkpoint()
+
+
+def query_requested(
+    tag: int,
+    me: Peer,
+    name: str,
+    payload: bytes,
+    *,
+    names: Iterable[Name] = (),
+    tags: Mapping[str, str] = MappingProxyType({}),
+    acks: bool = False,
+    relays: int = 0,
+    timeout: float | None = None,
+) -> QueryRequested:
+    """Return the event for a user's query, or raise :class:`~rumor.QueryInvalid`."""
+    if isinstance(names, str):
+        raise QueryInvalid(f"names={names!r} must be a list of names")
+    event = QueryRequested(
+        tag=tag,
+        name=name,
+        payload=payload,
+        names=tuple(names),
+        tags=tuple(sorted(tags.items())),
+        acks=acks,
+        relays=relays,
+        timeout=timeout,
+    )
+    whole = Query(
+        *(0, me.name, NATURAL_MAX, 0, name, payload, me.address, 0, acks, relays),
+        event.names,
+        event.tags,
+    )
+    if timeout is not None and not 0 < timeout <= TIMEOUT_MAX:
+        raise QueryInvalid(f"timeout={timeout} is not within 0 to {TIMEOUT_MAX} s")
+    try:
+        gossip_item(encoded_fields(whole))
+    except ProtocolError as error:
+        raise QueryInvalid(str(error)) from error
+    return event

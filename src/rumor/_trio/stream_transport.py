@@ -1,0 +1,155 @@
+"""The streams of an agent: those that it opens, and those that others open to it.
+
+Both are limited in number and in time. No fault of another member or of the network stops the
+agent.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+import trio
+
+from quorumkit._addresses import format_address
+from quorumkit._event_log import log_event
+from quorumkit._handshakes import Handshakes
+from quorumkit._listeners import peer_host
+from rumor._config import Config
+from rumor._core.effects import SendRequest
+from rumor._core.messages import Address, Refusal, Refused, Reply, Request
+from rumor._errors import NoCommonVersion, NotAuthentic, ProtocolError
+from rumor._trio.datagrams import DatagramTransport
+from rumor._trio.streams import ask, reply_to
+
+STREAM_FAULTS = (
+    OSError,
+    ProtocolError,
+    trio.BrokenResourceError,
+    trio.ClosedResourceError,
+    trio.TooSlowError,
+)
+"""The errors that another member or the network can cause."""
+
+DIAL_FRACTION = 1 / 3
+"""The fraction of ``stream_timeout`` after which an address that does not answer is given up."""
+
+TEXTS = {
+    trio.TooSlowError: "no answer in time",
+    trio.BrokenResourceError: "the connection broke",
+}
+REFUSALS = {
+    Refusal.SELF: "this is the agent itself",
+    Refusal.OTHER_CLUSTER: "it belongs to another cluster, which has no seed in common with this "
+    "one; if they belong together, give both the same cluster name",
+}
+
+FAILURES_MAX = 256
+"""Addresses for which the reason of the latest failure is kept, for the text of a
+``JoinFailed``."""
+
+log = logging.getLogger("rumor")
+
+
+class StreamTransport:
+    """The streams of one agent; `answer` returns the reply to a request."""
+
+    def __init__(
+        self, datagrams: DatagramTransport, config: Config, answer: Callable[[Request], Reply]
+    ) -> None:
+        self._name = datagrams.name
+        self._port = datagrams.port
+        self._wire = datagrams.wire
+        self._sealer = datagrams.sealer
+        self._traffic = datagrams.traffic
+        self._warn_of_key = datagrams.warn_of_key
+        self._config = config
+        self._answer = answer
+        self._opening = trio.CapacityLimiter(config.tuning.exchanges_max)
+        self._serving = Handshakes(config.tuning.exchanges_max)
+        self._failures: dict[Address, str] = {}
+
+    @property
+    def own_addresses(self) -> list[Address]:
+        """The addresses at which the agent has reached itself."""
+        return [to for to, reason in self._failures.items() if reason == REFUSALS[Refusal.SELF]]
+
+    def failure(self, address: Address) -> str:
+        """Return why the latest request to an address failed."""
+        return self._failures.get(address, "no answer")
+
+    async def send(self, effect: SendRequest) -> Reply | None:
+        """Send a request; return the reply, or ``None`` if it failed."""
+        try:
+            async with self._opening:
+                with trio.fail_after(self._config.tuning.stream_timeout):
+                    with trio.fail_after(DIAL_FRACTION * self._config.tuning.stream_timeout):
+                        stream = await self._port.dial(effect.to)
+                    async with stream:
+                        reply = await ask(
+                            stream,
+                            self._wire,
+                            effect.request,
+                            recipient=effect.recipient,
+                            bytes_max=self._config.tuning.stream_bytes_max,
+                            sealer=self._sealer,
+                        )
+        except NoCommonVersion as error:
+            self._note_refusal(effect.to, str(error))
+            return None
+        except STREAM_FAULTS as error:
+            self._note_failure(effect.to, str(error) or TEXTS.get(type(error), repr(error)))
+            return None
+        if isinstance(reply, Refused):
+            self._note_refusal(effect.to, REFUSALS[reply.reason])
+        return reply
+
+    async def serve(self, stream: trio.abc.Stream) -> None:
+        """Answer one request on a stream that another member has opened."""
+        traffic = self._traffic
+        if len(self._serving) >= self._config.tuning.exchanges_max:
+            traffic.streams_refused += 1  # an older one makes room
+        try:
+            with self._serving.limited(peer_host(stream), self._config.tuning.stream_timeout):
+                async with stream:
+                    await self._serve(stream)
+                    traffic.streams_served += 1
+        except STREAM_FAULTS as error:
+            traffic.streams_failed += 1
+            text = "%(agent)s: a stream failed: %(error)s"
+            log_event(
+                log, logging.DEBUG, "stream_failed", text, agent=self._name, error=repr(error)
+            )
+
+    async def _serve(self, stream: trio.abc.Stream) -> None:
+        bytes_max, sealer = self._config.tuning.stream_bytes_max, self._sealer
+        try:
+            await reply_to(stream, self._wire, self._answer, bytes_max=bytes_max, sealer=sealer)
+        except NotAuthentic:
+            socket = getattr(stream, "socket", None)
+            self._warn_of_key("a member" if socket is None else socket.getpeername()[0])
+            raise
+
+    def _note_refusal(self, to: Address, text: str) -> None:
+        """Note a failure that needs an operator; warn of it once for each address."""
+        if text not in (REFUSALS[Refusal.SELF], self._failures.get(to)):
+            fields: dict[str, Any] = {
+                "agent": self._name,
+                "peer": format_address(to),
+                "error": text,
+            }
+            log_event(
+                log, logging.WARNING, "other_cluster", "%(agent)s: %(peer)s: %(error)s", **fields
+            )
+        self._note_failure(to, text)
+
+    def _note_failure(self, to: Address, reason: str) -> None:
+        self._traffic.streams_failed += 1
+        self._failures.pop(to, None)
+        self._failures[to] = reason
+        while len(self._failures) > FAILURES_MAX:
+            del self._failures[next(iter(self._failures))]
+        text = "%(agent)s: request to %(peer)s failed: %(error)s"
+        fields: dict[str, Any] = {"agent": self._name, "peer": format_address(to), "error": reason}
+        log_event(log, logging.DEBUG, "exchange_failed", text, **fields)

@@ -1,0 +1,90 @@
+"""Members and events as users see them, with readable metadata."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, TypeAlias, cast
+
+from attrs import evolve, frozen
+
+from rumor._core.effects import (
+    Conflicted,
+    EventsLost,
+    Failed,
+    Joined,
+    Left,
+    Notification,
+    Reachable,
+    Reaped,
+    RecordChanged,
+    Recovered,
+    Restarted,
+    Suspected,
+    Unreachable,
+    Updated,
+)
+from rumor._core.messages import Address, Health, Incarnation, Name, Peer, RunId, UserEvent
+from rumor._trio.polls import Question
+from rumor.wire._codec import tags_of
+
+
+@frozen
+class Member:
+    """One member of the cluster, as it was known at one moment."""
+
+    name: Name
+    address: Address
+    """Host and port, the same for UDP and TCP."""
+    meta: Mapping[str, str]
+    """The member's metadata; empty if it cannot be read."""
+    health: Health
+    incarnation: Incarnation
+    """The version of this record."""
+    run_id: RunId = 0
+    """Identifies the member's process: each one draws a new number when it starts."""
+
+
+MembershipEvent: TypeAlias = (
+    Joined[Member]
+    | Updated[Member]
+    | Restarted[Member]
+    | Suspected[Member]
+    | Recovered[Member]
+    | Failed[Member]
+    | Left[Member]
+    | Reaped[Member]
+    | Conflicted[Member]
+    | Unreachable[Member]
+    | Reachable[Member]
+    | EventsLost
+)
+"""An event about a member, such as `Joined` or `Failed`."""
+
+AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
+"""The items of a subscription."""
+
+
+def member_of(peer: Peer) -> Member:
+    """Return a record as users see it."""
+    meta = tags_of(peer.meta)
+    return Member(peer.name, peer.address, meta, peer.health, peer.incarnation, peer.run_id)
+
+
+def event_of(notification: Notification) -> MembershipEvent:
+    """Return a notification as users see it."""
+    event: Any = evolve(notification, member=member_of(notification.member))  # type: ignore[arg-type]
+    return cast("MembershipEvent", event)
+
+
+def initial_events(peer: Peer) -> list[MembershipEvent]:
+    """Return the events that tell a new subscriber about a member."""
+    member = member_of(peer)
+    events: list[MembershipEvent] = [Joined(member)]
+    match peer.health:
+        case Health.SUSPECT:
+            events.append(Suspected(member, peer.accuser or peer.name))
+        case Health.DEAD:
+            events.append(Failed(member))
+        case Health.LEFT:
+            events.append(Left(member))
+    return events

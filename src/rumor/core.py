@@ -1,0 +1,10 @@
+"""The protocol without I/O, clock or global randomness: events go in, effects come out.
+
+`Swim.step` takes events, such as `Received`, and returns effects, such as `Send`, which a driver
+performs. `rumor.wire` turns messages into bytes. Neither imports trio. docs/reference/drivers.md
+states the contract of a driver, and examples/gossip_cores.py is one for asyncio.
+"""
+
+from quorumkit._lazy import lazy_names
+
+__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in core.pyi

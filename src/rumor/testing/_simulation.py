@@ -1,0 +1,200 @@
+"""`simulate`: runs an application on real agents, under faults that a seed determines.
+
+Each member is an agent of `open_agent` on a network in memory, in virtual time, with an application
+of yours. First there are crashes and partitions. Then the network heals and most members run again:
+now your applications must converge, and stay converged.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, Generic, Protocol, TypeVar
+
+import trio
+
+from quorumkit._nursery import background_tasks
+from quorumkit._simulation.faults import describe_partition, disturb
+from quorumkit._simulation.run import Run, describe, objection
+from quorumkit._simulation.seeds import require_valid, run_seeds
+from rumor._config import Config
+from rumor._core.messages import Name
+from rumor._errors import AgentClosed, JoinFailed, KeysIncomplete, NotFailed, Overloaded, RumorError
+from rumor._trio.agent import Agent
+from rumor._trio.memory import MemoryNetwork
+from rumor._trio.opening import open_agent
+
+EXPECTED: Final = (AgentClosed, JoinFailed, KeysIncomplete, NotFailed, Overloaded)
+"""The errors that a correct call may raise because of a fault."""
+
+CONFIG: Final = Config.local()
+"""The default settings."""
+
+FAULT_PERIODS: Final = 60
+"""Protocol periods for which the faults last, by default."""
+
+INTERVAL_PERIODS: Final = 5
+"""The usual number of periods between two faults."""
+
+SETTLING: Final = 100.0
+"""Applications must converge within this many fault-free periods plus three push-pull intervals."""
+
+REST: Final = 10
+"""Consecutive periods for which they must agree."""
+
+
+class Application(Protocol):
+    """The application of one member; each restart creates a new one."""
+
+    async def run(self, agent: Agent) -> object:
+        """Run until cancelled; returning earlier is allowed."""
+        ...
+
+
+A = TypeVar("A", bound=Application)
+
+
+def simulate(
+    application: Callable[[], A],
+    *,
+    outcome: Callable[[Mapping[Name, A]], object] | None = None,
+    seeds: Iterable[int] = range(10),
+    seconds: float | None = None,
+    members: int = 5,
+    config: Config = CONFIG,
+) -> Counter[str]:
+    """Run an application on members that crash, leave, lose datagrams and are partitioned.
+
+    Args:
+        application: makes an application for each start of a member. Its `run` is the workload:
+            it raises (`assert`) if something is impossible. After `AgentClosed`, `JoinFailed`,
+            `KeysIncomplete`, `NotFailed`, `Overloaded` or `trio.TooSlowError`, also from a nursery,
+            a new application takes its place.
+        outcome: gets the applications of the running members by name; raises or returns False
+            unless they have converged. It is called repeatedly after the faults have ended, and
+            must pass for several periods in a row.
+        seeds: one run each. `SIMULATE_SEED` in the environment replaces them.
+        seconds: virtual seconds of faults in each run; None: 60 times `Config.probe_interval`.
+        members: the number of members.
+        config: the settings of the agents; `Config.local()` by default.
+
+    Returns:
+        The numbers of `runs`; of `completed` applications, which returned or ran to the end, and
+        `interrupted` ones; and of `crashes`, `leaves`, `restarts`, `partitions`, `losses` and
+        `repairs` of the network.
+
+    Raises:
+        SimulationFailed: the run of a seed failed, and no further one was begun; or no application
+            was completed in any run.
+
+    """
+    duration = FAULT_PERIODS * config.probe_interval if seconds is None else seconds
+    require_valid(seconds=duration, members=members)
+
+    async def play(run: Run) -> None:
+        async with background_tasks() as nursery:
+            cluster = _Cluster(run, nursery, application, members, config)
+            for name in cluster.names:
+                await cluster.restart(name)
+            interval = INTERVAL_PERIODS * config.probe_interval
+            await disturb(run, cluster, cluster.names, seconds=duration, interval=interval)
+            await cluster.converge(outcome or (lambda _running: None))
+
+    return run_seeds(play, seeds, expected=EXPECTED)
+
+
+class _Cluster(Generic[A]):
+    """The members of one run; a `Target` for faults."""
+
+    def __init__(
+        self,
+        run: Run,
+        nursery: trio.Nursery,
+        application: Callable[[], A],
+        size: int,
+        config: Config,
+    ) -> None:
+        self._run, self._nursery, self._application = run, nursery, application
+        self._config = config
+        self._network = MemoryNetwork(run.draw_random())
+        self._addresses = {
+            f"m{n}": (f"10.0.{n // 256}.{n % 256}", 7946) for n in range(1, size + 1)
+        }
+        self.names = list(self._addresses)
+        self._running: dict[Name, A] = {}
+        self._processes: dict[Name, tuple[Agent, trio.CancelScope, trio.Event]] = {}
+
+    async def converge(self, outcome: Callable[[Mapping[Name, A]], object]) -> None:
+        """Perhaps stop one member for good; the others must converge and stay converged."""
+        run, period = self._run, self._config.probe_interval
+        if len(self.names) > 1 and (away := run.random.choice([None, *self.names])):
+            run.note_fault("crashes", f"{away} crashes, and stays away")
+            await self.crash(away)
+        limit = trio.current_time() + SETTLING * period + 3 * self._config.exchange_interval
+        held, error, earlier = 0, None, run.interruption
+        while held < REST and (held or trio.current_time() < limit):
+            await trio.sleep(period)
+            error = await objection(outcome, dict(self._running))
+            held = 0 if error else held + 1
+        if error is not None:
+            text = f"Outcome: {describe(error)}"
+            if (ended := run.interruption) is not None and ended is not earlier:
+                text += f"\n  even after the faults an application ended with {describe(ended)}"
+            run.fail(text, error)
+        await run.complete_all()
+
+    async def _live(self, name: Name, *, task_status: trio.TaskStatus[None]) -> None:
+        """Run one process of a member, from its start to its crash."""
+        address, ended = self._addresses[name], trio.Event()
+        with trio.CancelScope() as scope:
+            async with open_agent(
+                name,
+                bind=address,
+                seeds=[other for other in list(self._addresses.values())[:2] if other != address],
+                config=self._config,
+                open_port=self._network.open_port,
+                random=self._run.draw_random(),
+            ) as agent:
+                self._processes[name] = agent, scope, ended
+                task_status.started()
+                work = partial(self._work, name, agent)
+                while await self._run.attempt(work) == "interrupted":  # noqa: ASYNC110 - a pause
+                    await trio.sleep(self._config.probe_interval)
+                await trio.sleep_forever()
+        ended.set()
+
+    def _work(self, name: Name, agent: Agent) -> Awaitable[object]:
+        application = self._application()
+        self._running[name] = application
+        return application.run(agent)
+
+    # The interface of a `Target`.
+
+    def leaders(self) -> Sequence[Name]:
+        return ()
+
+    async def crash(self, name: Name) -> None:
+        agent, scope, ended = self._processes.pop(name)
+        if self._run.random.random() < 0.3:
+            self._run.note_fault("leaves", f"{name} says that it leaves, before it stops")
+            with suppress(RumorError):
+                await agent.leave()
+        scope.cancel()
+        await ended.wait()
+        self._running.pop(name, None)
+
+    async def restart(self, name: Name) -> None:
+        await self._nursery.start(self._live, name)
+
+    def partition(self, names: Sequence[Name]) -> str:
+        self._network.cut(self._addresses[name] for name in names)
+        return describe_partition(names)
+
+    def lose(self, share: float) -> None:
+        self._network.loss = share
+
+    def heal(self) -> None:
+        self._network.heal()
+        self._network.loss = 0.0

@@ -1,0 +1,246 @@
+"""The wire format: bytes of datagrams and streams, strictly checked when they are received.
+
+A datagram has a version, a label, and one CBOR item (RFC 8949)::
+
+    04 label(4) [[kind, field, …], [[kind, field, …], …]]
+                 └── message ───┘  └── gossip items ──┘
+
+A stream begins with the four bytes ``RUM1``, so that one TCP port can serve other protocols, too.
+Then it carries one frame in each direction: four bytes of length, and that many bytes::
+
+    00 oldest(1) newest(1) length(1) additions(length) 04 label(4) [kind, field, …]
+    └────────────────── the offer ───────────────────┘
+
+The *offer* has the versions that the sender speaks (:mod:`quorumkit._versions`), and room for the
+additions of later releases, which are ignored. A member writes its oldest version to another until
+it has seen that one's offer. The reply to a request without a common version is the offer alone.
+
+The *label* is a hash of the cluster's name and of the receiving member's name. So a member ignores
+what was sent to the former owner of its address, or to another cluster. The label for any member,
+in which the member's name is empty, is accepted on streams only: it is used for seeds.
+
+A member that knows the ID of its cluster puts ``06`` and a hash of that ID (4) before the ``04``.
+Members with another ID ignore it, although all names are equal.
+
+Nothing is coerced: the text ``"5"`` is not a number, neither is ``True``. Numbers that are not
+encoded in the shortest way are refused, and so are bytes after the item. Received bytes raise no
+other exception than :class:`~rumor.ProtocolError`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from hashlib import blake2b
+from types import MappingProxyType
+from typing import Any, Final
+
+import cbor2
+
+from quorumkit._strict_cbor import STRICT
+from quorumkit._versions import Versions, negotiate
+from rumor._core.messages import META_BYTES_MAX, GossipItem, Message, Name, Reply, Request
+from rumor._errors import ConfigError, ForeignCluster, MetaTooLarge, NoCommonVersion, ProtocolError
+from rumor.wire._encoding import encoded_fields
+from rumor.wire._fields import (
+    MESSAGES,
+    REPLIES,
+    REQUESTS,
+    as_list,
+    build,
+    each,
+    gossip_item,
+)
+
+MAGIC: Final = b"RUM1"
+"""The first bytes of every stream."""
+
+VERSION: Final = 4
+"""The only version that this release speaks, and the byte before the label. It follows version 1,
+whose sealed and compressed datagrams began with 2 and 3."""
+_VERSION: Final = bytes((VERSION,))
+
+VERSIONS: Final = Versions(VERSION, VERSION)
+OFFER: Final = bytes((0, *VERSIONS, 0))
+"""The first bytes of a frame."""
+
+
+MARKED: Final = b"\x06"
+"""The byte before the hash of the cluster's ID."""
+MARK_BYTES: Final = 5
+
+LABEL_BYTES: Final = 4
+LABELS_MAX: Final = 65_536
+"""Labels that are kept, so that they are not computed for each datagram."""
+
+
+STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
+"""A driver refuses a longer frame."""
+
+CLUSTER_BYTES_MAX: Final = 64
+LENGTH_BYTES: Final = 4
+"""The size of the length that precedes each message on a stream."""
+
+DEPTH_MAX: Final = 8
+"""Limit for nested CBOR items; those of this protocol nest to 6."""
+
+_gossip_items = each(gossip_item)
+
+
+class Wire:
+    """Encodes and decodes the datagrams and frames of one member.
+
+    `cluster` is the name of the cluster; an empty one stands for clusters without a name.
+    """
+
+    def __init__(self, cluster: str, name: Name) -> None:
+        if len(cluster.encode()) > CLUSTER_BYTES_MAX:
+            raise ConfigError(f"cluster={cluster!r} must take at most {CLUSTER_BYTES_MAX} bytes")
+        self._label = lru_cache(LABELS_MAX)(lambda recipient: label(cluster, recipient))
+        self._mine = self._label(name)
+        self._any_member = self._label("")
+        self._mark = b""
+        self.takes_call: Callable[[], bool] = lambda: True
+        """Decides whether a member without a cluster ID reads what one with an ID sends by name."""
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Mark all that is written from now on with this ID, and refuse other marks."""
+        self._mark = MARKED + label(cluster_id, "")
+
+    def pack(self, recipient: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
+        """Write a datagram to a member; message and gossip items come from :func:`encode`."""
+        count = _array_head(len(gossip)) if gossip else b"\x80"
+        data = b"".join((_VERSION, self._label(recipient), b"\x82", message, count, *gossip))
+        return self._mark + data
+
+    def unpack(self, data: bytes) -> tuple[Message, tuple[GossipItem, ...]]:
+        """Read a datagram, or raise :class:`~rumor.ProtocolError`."""
+        data = self._unmarked(data)
+        message, items = as_list(self._open(data, (self._mine,)), 2)
+        return build(MESSAGES, message), () if items == [] else _gossip_items(items)
+
+    def pack_frame(self, item: Request | Reply, recipient: Name | None = None) -> bytes:
+        """Write a frame, with its length, to one member or to any."""
+        head = _VERSION + self._label(recipient or "")
+        body = OFFER + self._mark + head + cbor2.dumps(encoded_fields(item))
+        return len(body).to_bytes(LENGTH_BYTES, "big") + body
+
+    def unpack_request(self, body: bytes) -> Request:
+        """Read a frame without its length, or raise :class:`~rumor.ProtocolError`."""
+        request: Request = build(REQUESTS, self._open_frame(body))
+        return request
+
+    def unpack_reply(self, body: bytes) -> Reply:
+        """Read a frame without its length, or raise :class:`~rumor.ProtocolError`."""
+        reply: Reply = build(REPLIES, self._open_frame(body))
+        return reply
+
+    def _unmarked(self, data: bytes) -> bytes:
+        if not data.startswith(MARKED):
+            return data
+        if not data.startswith(self._mark):
+            raise ForeignCluster("sent by a cluster with another ID")
+        data = data[MARK_BYTES:]
+        if not self._mark and data[1 : 1 + LABEL_BYTES] == self._mine and not self.takes_call():
+            raise ForeignCluster("sent to a former member with this name and address")
+        return data
+
+    def _open_frame(self, body: bytes) -> Any:
+        if len(body) < len(OFFER) or body[0] != 0:
+            raise ProtocolError("the frame offers no versions")
+        _, oldest, newest, additions = body[: len(OFFER)]
+        negotiate(
+            VERSIONS,
+            Versions(oldest, newest),
+            protocol="gossip",
+            we="this member",
+            they="the other member",
+            error=NoCommonVersion,
+        )
+        data = self._unmarked(body[len(OFFER) + additions :])
+        return self._open(data, (self._mine, self._any_member))
+
+    def _open(self, data: bytes, labels: tuple[bytes, ...]) -> Any:
+        if not data or data[0] != VERSION:
+            raise ProtocolError(f"version {data[0] if data else 'missing'}, expected {VERSION}")
+        head = 1 + LABEL_BYTES
+        if data[1:head] not in labels:
+            raise ForeignCluster("sent to another member or cluster")
+        return loads(data[head:])
+
+
+def label(cluster: str, recipient: Name) -> bytes:
+    """Return the label of datagrams and frames to a member of a cluster; "" is any member."""
+    text = f"{cluster}\0{recipient}".encode()
+    return blake2b(text, digest_size=LABEL_BYTES).digest()
+
+
+def encode(item: GossipItem | Message) -> bytes:
+    """Encode one gossip item or message, as :class:`~rumor._core.swim.Swim` needs it."""
+    return cbor2.dumps(encoded_fields(item))
+
+
+def encode_meta(meta: Mapping[str, str]) -> bytes:
+    """Encode metadata; equal mappings give equal bytes.
+
+    Raises :class:`~rumor.MetaTooLarge` if the bytes exceed the limit, and ``TypeError`` if a
+    key or a value is not a text.
+    """
+    for text in (*meta.keys(), *meta.values()):
+        if type(text) is not str:
+            raise TypeError(f"metadata maps text to text; {text!r} is not text")
+    data = cbor2.dumps(dict(sorted(meta.items()))) if meta else b""
+    if len(data) > META_BYTES_MAX:
+        raise MetaTooLarge(
+            f"the metadata takes {len(data)} bytes, the limit is {META_BYTES_MAX}: shorten it",
+        )
+    return data
+
+
+def decode_meta(data: bytes) -> dict[str, str]:
+    """Decode metadata, or raise :class:`~rumor.ProtocolError`."""
+    meta = loads(data) if data else {}
+    if type(meta) is not dict or not all(
+        type(text) is str for text in (*meta.keys(), *meta.values())
+    ):
+        raise ProtocolError("metadata must map text to text")
+    return meta
+
+
+def tags_of(meta: bytes) -> Mapping[str, str]:
+    """Return metadata as users see it; none if it cannot be read."""
+    try:
+        return MappingProxyType(decode_meta(meta))
+    except ProtocolError:
+        return MappingProxyType({})
+
+
+def _decode(data: bytes) -> Any:
+    return cbor2.loads(data, max_depth=DEPTH_MAX, **STRICT)
+
+
+_decode(b"\x00")  # Fails at import, not at the first datagram, if cbor2 lacks one of these options.
+
+
+def loads(data: bytes) -> Any:
+    """Decode one CBOR item that uses only what this module writes itself.
+
+    Raises :class:`~rumor.ProtocolError` otherwise.
+    """
+    try:
+        item = _decode(data)
+        canonical = cbor2.dumps(item)
+    except (cbor2.CBORError, ValueError, TypeError, OverflowError, RecursionError) as error:
+        raise ProtocolError(f"not valid CBOR for this protocol: {error}") from error
+    if canonical != data:
+        raise ProtocolError("not the shortest encoding, or bytes after the item")
+    return item
+
+
+def _array_head(length: int) -> bytes:
+    """Return the head of a CBOR array (major type 4) with this many items."""
+    if length < 24:
+        return bytes((0x80 | length,))
+    if length < 256:
+        return bytes((0x98, length))
+    return b"\x99" + length.to_bytes(2, "big")
