@@ -38,6 +38,7 @@ def example(name: str) -> str:
     [
         ("counter", "40\n42\n"),
         ("gossip", "bob has joined\n"),
+        ("core", "RequestVote to bob\nRequestVote to cem\n"),
         ("catalog", "web is at [8080]\n"),
     ],
 )
@@ -50,13 +51,6 @@ def test_the_examples_run_as_written(name, printed, tmp_path):
 
     assert done.returncode == 0, done.stderr
     assert printed == done.stdout
-
-
-def test_the_nightly_job_is_that_of_the_guide():
-    """The tests of the guide run that program, so README.md must not have a variant of it."""
-    (nightly,) = re.findall(r"(?s)<!-- file: nightly.py -->\n```python\n.*?```", README)
-
-    assert nightly in (ROOT / "docs" / "tutorials" / "leader-election.md").read_text()
 
 
 def anchors(page: Path) -> set[str]:

@@ -60,9 +60,9 @@ def test_a_package_in_a_zip_file_needs_its_stub(tmp_path, monkeypatch):
 
 def test_dir_lists_the_names_that_are_not_yet_imported(monkeypatch):
     """`help`, `inspect.getmembers` and the completion of a shell ask `dir`."""
-    monkeypatch.delitem(vars(quorum), "open_replica", raising=False)
+    monkeypatch.delitem(vars(quorum), "serve", raising=False)
 
-    assert {"open_replica", "__doc__"} <= set(dir(quorum))
+    assert {"serve", "__doc__"} <= set(dir(quorum))
 
 
 @pytest.mark.long
@@ -86,7 +86,7 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
 REPLICA_IN_MEMORY = """
 import attrs, trio
 from quorum import command
-from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, serve
 
 @attrs.define
 class Counter:
@@ -98,7 +98,7 @@ class Counter:
 
 async def main():
     storage, links = MemoryStorage(members=Members(voters=("ann",))), MemoryNetwork().link("ann")
-    async with open_replica("ann", Counter(), storage=storage, links=links) as counter:
+    async with serve("ann", Counter(), storage=storage, links=links) as counter:
         await counter.do(Counter.add, "pear")
 
 trio.run(main)

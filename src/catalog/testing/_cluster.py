@@ -18,7 +18,7 @@ from uuid import UUID
 
 import trio
 import trio.testing
-from attrs import define, field
+from attrs import define, evolve, field
 
 import quorum
 import quorum.storage
