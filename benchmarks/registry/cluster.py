@@ -17,10 +17,10 @@ from quorum._bench.cluster import (
     Cluster,
     Node,
     Program,
-    free_ports,
     open_cluster,
     run_node,
 )
+from quorumkit import free_ports
 
 PROGRAM = Program("catalog", (sys.executable, "-m", "benchmarks.registry.node"))
 

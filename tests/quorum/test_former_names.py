@@ -20,6 +20,6 @@ def test_peek_works_outside_trio_and_warns(tmp_path):
     with blocking.serve(Counter(), directory=tmp_path) as counter:
         counter.do(Counter.add, 2)
         with pytest.warns(DeprecationWarning, match="`look`"):
-            assert 2 == counter.peek(Counter.get)
+            assert 2 == counter.peek(Counter.get)  # type: ignore[attr-defined]
         with pytest.raises(AttributeError, match=r"await replica\.look"):
-            _ = counter.inner.peek
+            _ = counter.inner.peek  # type: ignore[attr-defined]

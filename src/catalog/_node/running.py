@@ -346,7 +346,8 @@ class RunningNode:
 
 
 async def _autopilot_settings(replica: quorum.Replica[Any]) -> ActiveAutopilotConfig | None:
-    return await replica.look(lambda it: it.settings.autopilot())
+    found: ActiveAutopilotConfig | None = await replica.look(lambda it: it.settings.autopilot())
+    return found
 
 
 def _log_expiry(level: int, warning: str) -> None:
