@@ -86,7 +86,7 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
 REPLICA_IN_MEMORY = """
 import attrs, trio
 from quorum import command
-from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, serve
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 
 @attrs.define
 class Counter:
@@ -98,7 +98,7 @@ class Counter:
 
 async def main():
     storage, links = MemoryStorage(members=Members(voters=("ann",))), MemoryNetwork().link("ann")
-    async with serve("ann", Counter(), storage=storage, links=links) as counter:
+    async with open_replica("ann", Counter(), storage=storage, links=links) as counter:
         await counter.do(Counter.add, "pear")
 
 trio.run(main)

@@ -650,7 +650,7 @@ def test_mistakes_in_the_arguments_get_clear_errors():
 
     with pytest.raises(TypeError, match="define it with `def`"):
         simulate(Counter, workload=count, invariant=invariant)
-    with pytest.raises(ConfigError, match=r"is not a quorum\.StateMachine"):
+    with pytest.raises(ConfigError, match=r"is not a quorum\.lowlevel\.StateMachine"):
         simulate(Duck, workload=count)
     assert "returned False" in found_in(Counter, invariant=lambda counter: counter.total < 5)
     assert "or `await`" in found_in(Counter, invariant=lambda one: invariant(counter=one))
