@@ -45,6 +45,7 @@ from rumor._seeds import ResolveError as ResolveError
 from rumor._seeds import Seed as Seed
 from rumor._seeds import resolve as resolve
 from rumor._seeds import seed_text as seed_text
+from rumor._snapshot import members_in_snapshot as members_in_snapshot
 from rumor._trio.agent import Agent as Agent
 from rumor._trio.keys import ClusterKeys as ClusterKeys
 from rumor._trio.keys import Held as Held

@@ -57,13 +57,13 @@ def edits() -> list[tuple[str, str, str]]:
     """Return what to change: a file, a text in it, and what to put before that text."""
     check, probe, endpoint, route, command, setting, rule = CODE
     return [
-        ("../quorum/config.py", "    priority: float = 1.0", setting),
-        ("../quorum/core/election.py", "    state.role = Role.FOLLOWER if pre_vote", rule),
-        ("registry/services/checks.py", "Check: TypeAlias", f"{check}\n\n"),
-        ("registry/services/checks.py", "TtlCheck | HttpCheck", "UnixCheck | "),
-        ("node/local/probes.py", "PROBES: Final", f"{probe}\n\n"),
-        ("node/local/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
-        ("node/local/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
+        ("../quorum/_config.py", "    priority: float = 1.0", setting),
+        ("../quorum/_core/election.py", "    state.role = Role.FOLLOWER if pre_vote", rule),
+        ("_registry/services/checks.py", "Check: TypeAlias", f"{check}\n\n"),
+        ("_registry/services/checks.py", "TtlCheck | HttpCheck", "UnixCheck | "),
+        ("_node/local/probes.py", "PROBES: Final", f"{probe}\n\n"),
+        ("_node/local/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
+        ("_node/local/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
         ("../catalog_agent/http/status.py", "async def leader(", f"{endpoint}\n\n"),
         ("../catalog_agent/http/app.py", '    "status/leader"', route),
         ("../catalog_agent/cli/queries.py", "async def members(", f"{command}\n\n"),

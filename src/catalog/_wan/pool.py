@@ -31,7 +31,7 @@ from catalog._wan.view import WanMember, WanView
 from catalog.errors import ProtocolError, Unavailable
 from quorumkit._addresses import Address, parse_address
 from quorumkit._outage import Outage
-from rumor.wire import members_in_snapshot
+from rumor import members_in_snapshot
 
 BRIDGE_SECONDS: Final = 60.0
 """Interval of the comparisons between the pools; changes cause further ones."""

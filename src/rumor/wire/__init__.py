@@ -1,4 +1,4 @@
-"""Gossip as bytes: the codec of datagrams, the limits of its formats, and the snapshot file."""
+"""Gossip as bytes: the codec of datagrams, and the limits of its formats."""
 
 from quorumkit._lazy import lazy_names
 
