@@ -1,36 +1,38 @@
 """The exceptions of `quorum`, and how to handle each of them. `catalog` raises the same classes.
 
-QuorumError
-├── ProposalError            a request did not succeed
-│   ├── Unavailable          nothing was written, and nothing will be: a retry is safe
-│   │   ├── NotLeader        ask `leader`
-│   │   │   └── DiskStalled  this server's disk hangs; ask another one
-│   │   ├── Overloaded       back off, then retry
-│   │   ├── Superseded       appended, then replaced by another leader's entry
-│   │   └── StateDiffers     this server's state is not that of the majority; ask another one
-│   ├── Indeterminate        may have happened, may still happen
-│   └── ChangeRefused        the configuration or leadership was not changed; see `reason`
-├── Denied                   a `Guarded` class does not allow this to the caller's token
-├── CommandFailed            applied, and the machine answered with an error (on every replica)
-├── AppliedWithoutResult     applied, and done; only its result cannot be given
-├── SessionExpired           a client session has ended: nothing more is applied for it
-├── ClusterRecovered         a client has found that its cluster was restored; writes may be lost
-├── MachineFailed            the state machine raised: the node stops
-│   └── MachineTooOld        the cluster uses a version that this release does not support
-├── Stopped                  this server has shut down; `in_doubt` gives the request's outcome
-│   └── ServerRemoved        this server was removed from the cluster; ask another one
-├── ConfigError              nothing started; correct the setting named
-│   └── AlreadyFounded       the cluster was founded with other members; nothing was changed
-├── ProtocolError            data is invalid, or cannot be encoded; no state has changed
-│   └── WrongCluster         a peer of another cluster, or of another protocol version
-└── StorageError             the node stops; what was acknowledged is on the other disks
-    ├── DiskFull             a storage has no room; its server makes some, or waits
-    ├── SnapshotFailed       one snapshot was not saved; the server continues
-    ├── CorruptJournal       damage that no crash explains; nothing was changed
-    ├── UnsupportedFormat    a file of another release of quorumkit; not damaged, and not touched
-    └── WrongDirectory       the directory belongs to another server or cluster; not touched
+The most common ones are also in `quorum`. All of them form this tree::
 
-The classes add the sentence that says what became of the request; see `quorumkit._errors`.
+ QuorumError
+ ├── ProposalError            a request did not succeed
+ │   ├── Unavailable          nothing was written, and nothing will be: a retry is safe
+ │   │   ├── NotLeader        ask `leader`
+ │   │   │   └── DiskStalled  this server's disk hangs; ask another one
+ │   │   ├── Overloaded       back off, then retry
+ │   │   ├── Superseded       appended, then replaced by another leader's entry
+ │   │   └── StateDiffers     this server's state is not that of the majority; ask another one
+ │   ├── Indeterminate        may have happened, may still happen
+ │   └── ChangeRefused        the configuration or leadership was not changed; see `reason`
+ ├── Denied                   a `Guarded` class does not allow this to the caller's token
+ ├── CommandFailed            applied, and the machine answered with an error (on every replica)
+ ├── AppliedWithoutResult     applied, and done; only its result cannot be given
+ ├── SessionExpired           a client session has ended: nothing more is applied for it
+ ├── ClusterRecovered         a client has found that its cluster was restored; writes may be lost
+ ├── MachineFailed            the state machine raised: the node stops
+ │   └── MachineTooOld        the cluster uses a version that this release does not support
+ ├── Stopped                  this server has shut down; `in_doubt` gives the request's outcome
+ │   └── ServerRemoved        this server was removed from the cluster; ask another one
+ ├── ConfigError              nothing started; correct the setting named
+ │   └── AlreadyFounded       the cluster was founded with other members; nothing was changed
+ ├── ProtocolError            data is invalid, or cannot be encoded; no state has changed
+ │   └── WrongCluster         a peer of another cluster, or of another protocol version
+ └── StorageError             the node stops; what was acknowledged is on the other disks
+     ├── DiskFull             a storage has no room; its server makes some, or waits
+     ├── SnapshotFailed       one snapshot was not saved; the server continues
+     ├── CorruptJournal       damage that no crash explains; nothing was changed
+     ├── UnsupportedFormat    a file of another release of quorumkit; not damaged, and not touched
+     └── WrongDirectory       the directory belongs to another server or cluster; not touched
+
+The classes add the sentence that says what became of the request.
 """
 
 from __future__ import annotations
