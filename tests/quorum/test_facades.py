@@ -212,6 +212,8 @@ PROGRAM = """
     import asyncio, contextlib, os, signal, sys, trio
     from quorum import *
     from quorum import aio, blocking
+    from quorum.errors import *
+    from quorum.lowlevel import *
 
     class Null(StateMachine):
         def apply(self, entries): return [None] * len(entries)

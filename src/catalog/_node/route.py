@@ -9,14 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
 import quorum
 from catalog._callers import UNRESTRICTED, Caller
 from catalog._cluster.membership import Membership
-from catalog._node.server import RunningServer
 from catalog._port.connections import NO_SERVER
 from catalog._port.errors import Unreachable
 from catalog._port.network import REGISTRY, join_streams
@@ -25,6 +24,9 @@ from catalog._port.serving import Accept
 from catalog._servers.route import Handle, Route, open_client
 from catalog.errors import CatalogError, NoLeader, ServersNeeded, Unavailable
 from quorumkit._addresses import Address, format_address, parse_address
+
+if TYPE_CHECKING:  # a client names `HomeRoute.diagnose`, and should not load a server for that
+    from catalog._node.server import RunningServer
 
 CHOICE_SECONDS: Final = 0.5
 """The pause between two checks whether the watches of a server should move."""

@@ -53,7 +53,7 @@ ENDPOINTS = {
     NOBODY: "PUT acl/bootstrap",
     "": f"""GET kv/?recurse; GET kv/ka/?keys&separator=/; GET session/info/{ID}; GET session/list;
         GET session/node/node-x; GET catalog/nodes; GET catalog/services; GET catalog/service/sv-a;
-        GET catalog/connect/sv-a; GET catalog/node/node-x; GET catalog/_node-services/node-x;
+        GET catalog/connect/sv-a; GET catalog/node/node-x; GET catalog/node-services/node-x;
         GET health/service/sv-a; GET health/service/sv-ab?cached; GET health/checks/sv-a;
         GET health/node/node-x; GET health/state/any?index=1; GET agent/members; GET agent/services;
         GET agent/checks; GET agent/health/service/name/sv-local; GET event/list; GET query;

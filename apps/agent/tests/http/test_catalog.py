@@ -123,7 +123,7 @@ async def test_a_node_has_its_services_by_id(web):
     assert ["db1"] == list(found["Services"])
     nothing = await web.get("catalog/node/ext", params={"filter": "Port == 1"})
     assert {} == nothing.json()["Services"]
-    listed = (await web.get("catalog/_node-services/ext")).json()
+    listed = (await web.get("catalog/node-services/ext")).json()
     assert ["db1"] == [one["ID"] for one in listed["Services"]]
     unknown = await web.get("catalog/node/none")
     assert (200, None) == (unknown.status_code, unknown.json())

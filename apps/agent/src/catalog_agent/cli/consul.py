@@ -289,7 +289,7 @@ class Consul:
             self.present["nodes"].discard(name)
             self.omit("nodes", name, "it has an agent; its services come with the new agent")
             return None
-        if not (found := await self._ask(f"catalog/_node/{quote(name, safe='')}")):
+        if not (found := await self._ask(f"catalog/node/{quote(name, safe='')}")):
             return None
         self.present["services"].update(f"{name}/{one}" for one in found["Services"] or ())
         self.present["checks"].update(f"{name}/{one['CheckID']}" for one in checks.get(name, ()))
