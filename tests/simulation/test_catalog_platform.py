@@ -30,7 +30,12 @@ def test_no_step_breaks_a_guarantee():
         counts += report.counts
 
     assert counts.keys() >= {f"step: {step.__name__}" for step in STARTS + STEPS}
-    assert counts.keys() >= {"reads", "order: written", "order: Unavailable", "order: NotUpgraded"}
+    assert counts.keys() >= {
+        "reads",
+        "order: written",
+        "order: Unavailable",
+        "order: ProtocolError",
+    }
 
 
 @pytest.mark.long

@@ -9,13 +9,13 @@ from typing import Any
 
 from attrs import Factory, define
 
-from catalog import Indeterminate, Unavailable
+from catalog import Indeterminate, ProtocolError, Unavailable
 from quorum._objects.commands import NotUpgraded
 from tests.simulation.api.checks import require
 from tests.simulation.platform.application import PORT, Release
 
-ERRORS = (Indeterminate, NotUpgraded, Unavailable)
-"""The only errors that a command may end with."""
+ERRORS = (Indeterminate, ProtocolError, Unavailable)
+"""The only errors that a command may end with; `ProtocolError` only if it is too new."""
 RECOVERY_INDEXES = 1 << 32
 """The log of the n-th recovery begins at n times this, so an index tells who has answered."""
 
@@ -49,6 +49,8 @@ class Caller:
         try:
             index = await registry.do(release.shop.add, order)
         except ERRORS as error:
+            if isinstance(error, ProtocolError) and not isinstance(error.__cause__, NotUpgraded):
+                raise
             outcome = next(kind.__name__ for kind in ERRORS if isinstance(error, kind))
             if not isinstance(error, Indeterminate):
                 ledger.refused.add(order.id)
