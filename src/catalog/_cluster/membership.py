@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from logging import ERROR
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -167,9 +168,11 @@ class Membership:
             waiting(reason)
 
         async def active() -> ActiveAutopilotConfig:
+            # A follower may have no state that it can use, or wait for that of the leader. It only
+            # reports. The leader decides by these settings, so it waits for them.
             found = None
-            # This server may have no state that it can use, or wait for that of the leader.
-            with suppress(CatalogError), trio.move_on_after(config.raft.election_timeout):
+            patience = inf if replica.server.is_leader else config.raft.election_timeout
+            with suppress(CatalogError), trio.move_on_after(patience):
                 found = settings and await settings(replica)
             return found or ActiveAutopilotConfig(config.autopilot)
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
+import quorum
 from catalog._config.autopilot import AutopilotConfig
 from catalog.errors import Refusal, Refused
 from catalog.operator import Operator, Settings
@@ -45,3 +47,20 @@ async def test_the_autopilot_uses_the_rules_that_were_set(autojump_clock):
 
         assert 5 == (await client.call(Operator.autopilot_config)).config.voters_min
         assert 2 == (await client.call(Operator.health)).tolerance_expected
+
+
+async def test_a_slow_read_does_not_make_the_leader_use_its_own_settings(
+    autojump_clock, monkeypatch
+):
+    """Its autopilot would otherwise remove or promote servers by rules that were replaced."""
+    look, wanted = quorum.Replica.look, AutopilotConfig(voters_min=5)
+
+    async def slow_look(*args, **kwargs):
+        await trio.sleep(1)
+        return await look(*args, **kwargs)
+
+    async with open_cluster(servers=1, clients=0) as cluster:
+        agent = cluster.nodes["s1"]
+        await agent.do(Settings.set_autopilot, wanted)
+        monkeypatch.setattr(quorum.Replica, "look", slow_look)
+        assert wanted == (await agent.call(Operator.autopilot_config)).config
