@@ -21,8 +21,10 @@ _load, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.py
 
 def __getattr__(name: str) -> object:
     """Load a public name. Until 0.7, also accept those that have moved in 0.6, with a warning."""
-    for home in () if name in __all__ else (_load("errors"), _load("lowlevel")):
+    if name in __all__:
+        return _load(name)
+    for home in (_load("errors"), _load("lowlevel")):
         if name in home.__all__:
             warn(f"quorum.{name} has moved to {home.__name__}", DeprecationWarning, stacklevel=2)
             return getattr(home, name)
-    return _load(name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

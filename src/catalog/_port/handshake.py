@@ -75,7 +75,7 @@ class Hello:
 
 @frozen
 class Handshake:
-    """Who this end is, and whom it accepts. Its methods raise the `FAULTS` of a connection."""
+    """Opens a connection: it names this end, and checks the peer. Its methods raise `FAULTS`."""
 
     cluster: str
     """The other end must belong to it; empty: to any."""

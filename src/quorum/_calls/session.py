@@ -149,7 +149,7 @@ class Session:
 
     @property
     def _free(self) -> int:
-        """How many more commands may begin.
+        """The number of further commands that may be in flight.
 
         The servers keep the results of only `_window` sequence numbers, counted from the lowest one
         in flight.

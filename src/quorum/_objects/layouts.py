@@ -1,4 +1,4 @@
-"""How each kind of value is stored, and when its classes prove that it comes back unchanged.
+"""The stored form of each kind of value, with a check by types that decoding would restore it.
 
 `quorum._objects.columns` has the table that chooses a layout for each annotation. A layout never
 refuses a value because of its class. If the classes prove nothing, the value is converted by its
