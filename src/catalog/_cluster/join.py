@@ -87,7 +87,8 @@ async def join_cluster(
             )
         if outage.failed(problem, trio.current_time()):
             text = (
-                "no agent answers yet at %(seeds)s, or its secret differs; trying again (%(error)s)"
+                "no agent answers yet at %(seeds)s, or it has another secret; "
+                "trying again (%(error)s)"
             )
             log_event(INFO, "join_waits", text, seeds=where, error=problem)
         await trio.sleep(RETRY_SECONDS)
