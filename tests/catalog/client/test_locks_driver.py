@@ -104,7 +104,10 @@ async def test_a_client_without_servers_answers_from_its_copies(agents, eventual
     async with connect(client.address, hold=0.3) as user:
 
         async def is_copied() -> bool:
-            return (await user.lookup("web", max_age=60.0)).cached
+            try:
+                return (await user.lookup("web", max_age=60.0)).cached
+            except NoServers:  # the agent's first contact with the new leader may exceed its hold
+                return False
 
         await eventually(is_copied)
         await agents.crash("s1")
