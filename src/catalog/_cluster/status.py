@@ -32,6 +32,8 @@ class AgentStatus:
     command_names: tuple[str, ...] = ()
     """The commands of the class that the server replicates."""
     count_services: Callable[[], int] = int
+    why_not_serving: Callable[[], str] = str
+    """Returns why the running server takes no calls of users yet; empty if it does."""
     instance: str = Factory(lambda: uuid4().hex)
     """See `AgentInfo.instance`."""
     lacking: dict[str, str] = Factory(dict)
@@ -70,7 +72,7 @@ class AgentStatus:
             return ""
         from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
 
-        return health.check(self.server.statistics()).why
+        return health.check(self.server.statistics()).why or self.why_not_serving()
 
     def describe(self) -> AgentInfo:
         """See `info`."""

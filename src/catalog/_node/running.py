@@ -331,6 +331,7 @@ class RunningNode:
 
     def _start_server_tasks(self, server: RunningServer) -> None:
         start = server.nursery.start_soon
+        self.membership.status.why_not_serving = server.why_not_serving
         start(self.access_server.run, server.replica, server.servers, server.begin_serving)
         if self.lookups is not None:
             self.reconciler = Reconciler(

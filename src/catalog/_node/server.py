@@ -80,6 +80,10 @@ class RunningServer:
         """Return why this server cannot answer; empty if it knows no reason."""
         if self.raft.leader is None or self.is_behind:
             return self.autopilot.outage()
+        return self.why_not_serving()
+
+    def why_not_serving(self) -> str:
+        """Return why users cannot call this server yet; empty if they can."""
         return "" if self.is_serving else "this server is still turning on access control"
 
     async def serve_client(self, stream: trio.abc.Stream) -> None:

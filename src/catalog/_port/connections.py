@@ -49,8 +49,8 @@ PINGS_MAX: Final = 3
 LATE_SECONDS: Final = 0.5
 """If a caller gives up after a silence of this length, the next call gets a new connection."""
 NO_SERVER: Final = (
-    "no server is known, and this request needs servers: check that this agent has joined its "
-    "cluster. In a cluster without servers, set `serverless` on all agents"
+    "no server is known to be alive, and this request needs one: check that the servers run, and "
+    "that this agent has joined them. If your cluster never has servers, set `serverless`"
 )
 
 

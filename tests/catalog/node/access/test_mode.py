@@ -71,6 +71,26 @@ async def test_the_configured_management_token_works_from_the_start(agents, acl,
         await server.with_token(ROOT).read(Tokens.tokens)
 
 
+async def test_a_server_is_not_ready_before_access_control_is_on(agents, acl, monkeypatch):
+    """Until then it refuses all clients, so a load balancer must not send it any."""
+    write, may_write = AccessServer._write_mode, trio.Event()
+
+    async def late(self: AccessServer, tokens) -> None:
+        await may_write.wait()
+        await write(self, tokens)
+
+    monkeypatch.setattr(AccessServer, "_write_mode", late)
+    server = await agents.start("s1", server=True, bootstrap_expect=1, acl=acl)
+    await server.wait_leader()
+    await server.node.server.replica.read(lambda _: None)
+    assert "access control" in server.node.membership.status.why_not_ready()
+    assert not await server.is_ready()
+
+    may_write.set()
+    await server.with_token(ROOT).read(Tokens.tokens)
+    assert await server.is_ready()
+
+
 async def test_a_reload_of_report_only_reaches_all_servers(autojump_clock, acl):
     """No server writes its own settings back."""
     async with open_cluster(clients=0, configure=lambda one: evolve(one, acl=acl)) as cluster:
