@@ -18,7 +18,7 @@ def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 
 def unpacked(release: str, folder: Path) -> Path:
-    copy = Path(shutil.copytree(SAMPLES / release, folder / "samples"))
+    copy = Path(shutil.copytree(SAMPLES / release, folder / release))
     for path in [*copy.rglob("*.gz")]:
         path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
         path.unlink()

@@ -56,11 +56,11 @@ def test_each_kind_of_message_has_a_sample():
 async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, name, kind):
     """The first sale is in the snapshot, the second one in the journal."""
     assert [*release.glob(f"{name}/snapshot-*")]
-    # The file of the class was edited since, and the digests of these releases have another format.
-    with pytest.raises(MachineFailed, match="quorum accept"):
-        async with open_shop(release, name):
-            pass
-    assert await trio.to_thread.run_sync(main, ["accept", str(release / name)]) == 0
+    if release.name == "0.5":  # the class's file was edited since, and 0.5 has other digests
+        with pytest.raises(MachineFailed, match="quorum accept"):
+            async with open_shop(release, name):
+                pass
+        assert await trio.to_thread.run_sync(main, ["accept", str(release / name)]) == 0
     async with open_shop(release, name) as shop:
         await shop.do(kind.sell, "fig", 5)
         assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(kind.sales)
@@ -96,6 +96,17 @@ async def test_a_server_of_0_5_is_refused_with_the_way_to_move_in(tmp_path):
         async with catalog.open_catalog(settings_of(release, "s1")):
             pass
     assert before == files_in(release)
+
+
+async def test_a_registry_continues_from_a_snapshot_and_a_journal(tmp_path):
+    """It has its keys, and the lock is still held."""
+    async with catalog.open_catalog(settings_of(unpacked("0.6", tmp_path), "s1")) as server:
+        await server.wait_leader()
+        before, after, lock = [await server.get(key) for key in ("before", "after", "lock")]
+
+        assert (b"in the snapshot", b"in the journal") == (before.value, after.value)
+        assert lock.session
+        assert ("v1",) == (await server.services())["web"]
 
 
 @pytest.mark.long
