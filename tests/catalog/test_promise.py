@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partialmethod
+
 import pytest
 import trio
 from attrs import evolve
@@ -117,12 +119,15 @@ async def test_the_first_commands_of_an_outage_do_not_wait_for_each_other(autoju
         cluster.heal()
 
 
-async def test_a_session_that_has_expired_is_replaced(autojump_clock):
+async def test_a_session_that_has_expired_is_replaced(autojump_clock, monkeypatch):
     """The servers have forgotten it, and the command is still applied once."""
+    sessions = quorum.lowlevel.Sessions  # few, because a test cluster checks all after each entry
+    monkeypatch.setattr(sessions, "__init__", partialmethod(sessions.__init__, sessions_max=20))
     async with open_cluster(Jobs, servers=1) as cluster:
         node, raft = cluster.nodes["c1"], cluster.nodes["s1"].raft
         await node.do(Jobs.add)
-        await raft.propose_many([*map(open_request, range(1, 10_001))])
+        await raft.propose_many([*map(open_request, range(1, 22))])
+        assert 1 == (await raft.propose(open_request(1)))[0], "the oldest sessions must have ended"
 
         assert 2 == await node.do(Jobs.add)
 
