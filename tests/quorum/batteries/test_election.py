@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 import pytest
 import trio
 
-from quorum import aio, blocking
+from quorum import Config, aio, blocking
 from quorum.batteries import LeaseLost, Lock, Queue, hold, lead, leading, wait_item
 from quorum.batteries import _election as election
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
@@ -26,7 +26,8 @@ in_both_loops = pytest.mark.parametrize(
 
 def alone():
     storage = MemoryStorage(members=Members(voters=("ann",)))
-    return {"storage": storage, "links": MemoryNetwork().link("ann")}
+    config = Config(campaign_at_start=True)
+    return {"storage": storage, "links": MemoryNetwork().link("ann"), "config": config}
 
 
 def failures(caplog):

@@ -33,6 +33,7 @@ from quorum.testing import open_cluster
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 YEAR = 365 * 24 * 3600
+PROMPT = Config(campaign_at_start=True)
 SLOW = Config(heartbeat=0.5, election_timeout=2.0)  # fewer messages in each virtual second
 
 machine: ContextVar[str] = ContextVar("machine", default="ann")
@@ -47,14 +48,14 @@ def errors(monkeypatch):
     return errors
 
 
-def alone(links=None):
+def alone(links=None, config=PROMPT):
     storage = MemoryStorage(members=Members(voters=("ann",)))
-    return {"storage": storage, "links": links or MemoryNetwork().link("ann")}
+    return {"storage": storage, "links": links or MemoryNetwork().link("ann"), "config": config}
 
 
 @pytest.fixture
 async def schedules(errors):
-    async with open_in_trio("ann", Schedules(), config=SLOW, **alone()) as replica:
+    async with open_in_trio("ann", Schedules(), **alone(config=SLOW)) as replica:
         yield replica
 
 

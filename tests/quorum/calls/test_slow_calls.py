@@ -17,7 +17,7 @@ from quorum._remote.core import connection
 from quorumkit import free_ports
 from tests.quorum.disk_cluster import until
 
-CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
+CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3, campaign_at_start=True)
 RUNS: list[str] = []
 MAY_END = threading.Event()
 
@@ -64,7 +64,7 @@ def _no_earlier_runs():
 
 
 def parts(directory=None):
-    """Return the address and the options of a single server."""
+    """Return the address and the options of a single server, which leads without delay."""
     (port,) = free_ports(1)
     members = quorum.lowlevel.Members(["a"], addresses=[("a", f"127.0.0.1:{port}")])
     storage = (
@@ -72,7 +72,7 @@ def parts(directory=None):
         if directory
         else quorum.lowlevel.MemoryStorage(members=members)
     )
-    links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", port))
+    links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", port), bootstrap_wait=0)
     return f"127.0.0.1:{port}", {"storage": storage, "links": links, "config": CONFIG}
 
 

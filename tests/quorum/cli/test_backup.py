@@ -37,7 +37,8 @@ def parts(app):
 
 @asynccontextmanager
 async def serve(storage, port, kind=App):
-    links = quorum.lowlevel.TcpLinks("n1", "test", listen=("127.0.0.1", port), config=QUICK)
+    listen = ("127.0.0.1", port)
+    links = quorum.lowlevel.TcpLinks("n1", "test", listen=listen, config=QUICK, bootstrap_wait=0)
     async with quorum.lowlevel.open_replica(
         "n1", kind(), storage=storage, links=links, config=QUICK
     ) as app:

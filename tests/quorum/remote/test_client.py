@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 import quorum
 from quorum import aio, blocking, command
@@ -79,12 +79,13 @@ class Servers:
 
     async def _serve(self, name, first, tls, task_status):
         links = quorum.lowlevel.TcpLinks(
-            name, "test", listen=("127.0.0.1", self.ports[name]), tls=tls
+            name, "test", listen=("127.0.0.1", self.ports[name]), tls=tls, bootstrap_wait=0
         )
         self.links[name] = links
         storage = quorum.lowlevel.MemoryStorage(members=first)
+        config = evolve(CONFIG, campaign_at_start=len(first.voters) == 1)
         opening = quorum.lowlevel.open_replica(
-            name, App(), storage=storage, links=links, config=CONFIG
+            name, App(), storage=storage, links=links, config=config
         )
         with trio.CancelScope() as self.scopes[name]:
             async with opening as self.replicas[name]:
