@@ -31,6 +31,7 @@ async def leader_of(servers):
         return await next(iter(servers.values())).wait_leader()
 
 
+@pytest.mark.long
 async def test_all_servers_and_clients_show_the_same_catalog(agents, eventually):
     """Every agent takes writes, and returns complete reads."""
     servers = await agents.start_three()

@@ -56,6 +56,7 @@ async def stop_cleanly(cluster, name):
     await machine.ended.wait()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("stop", "feature"),
     [(stop_cleanly, CHECKED), (lambda cluster, name: cluster.crash(name), HARMLESS)],
@@ -131,6 +132,7 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
             assert (*others, "unanswered") == await names_at(node)
 
 
+@pytest.mark.long
 async def test_an_edited_reaction_to_an_expiry_is_refused_after_a_crash(autojump_clock):
     """The entries since the snapshot call only the library, which calls the application."""
 

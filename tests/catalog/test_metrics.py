@@ -31,6 +31,7 @@ async def knows_its_age(server) -> bool:
     return bool(server.node.server.age < inf)
 
 
+@pytest.mark.long
 async def test_a_server_exports_catalog_gossip_and_raft_metrics(agents, eventually):
     """They are available by request, and in the application's own Prometheus registry."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, bind_wan="127.0.0.1:0")
@@ -73,6 +74,7 @@ async def test_without_the_extra_it_says_what_to_install(agents, monkeypatch):
         await agent.call(AgentControl.metrics)
 
 
+@pytest.mark.long
 async def test_servers_of_one_process_share_their_help_lines(agents):
     """Parsers refuse a second HELP line for a name."""
     one, other = [await agents.start(name, server=True, bootstrap_expect=1) for name in "ab"]
@@ -95,6 +97,7 @@ def test_a_node_of_threads_is_scraped_outside_trio(quorum_cluster):
     assert ("catalog_replica_age_seconds", "s1") in found
 
 
+@pytest.mark.long
 async def test_an_agent_is_scraped_from_another_thread(agents):
     """Its numbers are read in trio's thread."""
     agent = await agents.start("a", server=True, bootstrap_expect=1)

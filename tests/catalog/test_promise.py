@@ -69,6 +69,7 @@ async def test_a_command_is_applied_once_if_the_leader_dies_with_its_answer(
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_an_outage_says_truthfully_what_is_in_doubt(autojump_clock):
     """Only the command that the last leader has appended may have been written.
 
@@ -86,6 +87,7 @@ async def test_an_outage_says_truthfully_what_is_in_doubt(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_a_command_ends_at_a_leader_that_never_steps_down(autojump_clock):
     """Raft's own timeout is the only one."""
 
@@ -103,6 +105,7 @@ async def test_a_command_ends_at_a_leader_that_never_steps_down(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_the_first_commands_of_an_outage_do_not_wait_for_each_other(autojump_clock):
     """Only one caller at a time opens the session, but all of them learn the reason."""
 
@@ -142,6 +145,7 @@ async def test_each_entry_has_a_fresh_context(autojump_clock):
         assert before == await node.do(Jobs.third)
 
 
+@pytest.mark.long
 async def test_what_is_too_large_reaches_the_subscriber_and_the_caller():
     """Other subscriptions go on, and the caller learns that its command was applied."""
     async with alone() as node, connect(node.address, Jobs) as client:
@@ -168,6 +172,7 @@ async def test_a_query_can_refuse():
             assert ("closed", True) == (raised.value.code, isinstance(raised.value, CatalogError))
 
 
+@pytest.mark.long
 async def test_the_leaders_work_sees_all_writes_after_a_restart(autojump_clock):
     """Work that writes a default if there is no row does not take the log for empty."""
     seen = []
@@ -188,6 +193,7 @@ async def test_the_leaders_work_sees_all_writes_after_a_restart(autojump_clock):
     assert {1} == set(seen)
 
 
+@pytest.mark.long
 async def test_the_leaders_work_ends_with_its_term(autojump_clock):
     """Work that never returns runs only on the present leader."""
     working = set()
@@ -210,6 +216,7 @@ async def test_the_leaders_work_ends_with_its_term(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_refused_work_is_repeated_less_and_less_often(autojump_clock):
     """Each attempt may cost a log entry."""
     attempts = []

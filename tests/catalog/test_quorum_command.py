@@ -65,6 +65,7 @@ def issue(tmp_path):
     return write
 
 
+@pytest.mark.long
 async def test_the_status_needs_no_token_and_shows_only_the_servers(capsys, eventually):
     """`info` and the readiness probe tell the same to everybody."""
     config = settings(acl=AccessConfig(**DENY))
@@ -75,6 +76,7 @@ async def test_the_status_needs_no_token_and_shows_only_the_servers(capsys, even
     assert re.search(rf"s1 +{config.bind} +leader +1 \(\w+\) +ready\n", capsys.readouterr().out)
 
 
+@pytest.mark.long
 async def test_a_backup_needs_a_management_token(tmp_path, capsys):
     """Each decision is in the audit log, with the caller's address."""
     file, secret, audit = tmp_path / "backup", tmp_path / "token", tmp_path / "audit"
@@ -147,6 +149,7 @@ async def test_with_tls_each_request_needs_a_role(tmp_path, issue, monkeypatch, 
     assert "name=host:port" in capsys.readouterr().err
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["serve", "open_replica", "open_catalog"])
 async def test_each_kind_of_server_warns_once_of_its_certificate(kind, issue, tmp_path, caplog):
     """One line is logged, and one alert fires."""
@@ -173,6 +176,7 @@ async def test_each_kind_of_server_warns_once_of_its_certificate(kind, issue, tm
     assert 1 == caplog.text.count("of n1 expires at")
 
 
+@pytest.mark.long
 async def test_no_kind_of_backup_replaces_one_of_another_cluster(tmp_path, capsys):
     """The method and the command write the same format."""
     files = tmp_path / "command", (by_method := tmp_path / "method")

@@ -164,6 +164,7 @@ async def test_keys_are_followed_through_another_agents_connection(agent):
             ]
 
 
+@pytest.mark.long
 async def test_external_registrations_stay(agent):
     """An external node keeps its service and its externally run check."""
     operations: list[Step] = [

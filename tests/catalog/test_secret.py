@@ -26,6 +26,7 @@ def address():
     return f"127.0.0.1:{free_ports(1)[0]}"
 
 
+@pytest.mark.long
 async def test_servers_and_clients_work_together_while_the_secret_is_replaced(address):
     """Each proves its first secret, and accepts both."""
     both = f"{NEW}\n{OLD}"

@@ -148,6 +148,9 @@ EDITS = {
 
 edits = pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
 both = pytest.mark.parametrize("kind", [InClass, InRegistry], ids=["class", "registry"])
+both_registry_long = pytest.mark.parametrize(  # each start of a registry builds many converters
+    "kind", [InClass, pytest.param(InRegistry, marks=pytest.mark.long)], ids=["class", "registry"]
+)
 
 
 async def write(servers: Servers, at: str, release: Release, name: str, fields: Any) -> None:
@@ -178,7 +181,7 @@ async def restart_with_edit(servers: Servers, edit: Edit, end: Any, expected: An
         await check(servers, "a", ["a"], edit.stored)
 
 
-@both
+@both_registry_long
 @edits
 async def test_after_a_clean_stop(nursery, autojump_clock, kind, edit):
     """The new release reads the snapshot of the old one."""
@@ -190,7 +193,7 @@ DROPPED_FIELDS = ["drop a used field", "drop a required field"]
 """The edits whose state cannot be compared with the former one, so nothing proves their replay."""
 
 
-@both
+@both_registry_long
 @pytest.mark.parametrize("name", EDITS)
 async def test_after_a_kill(nursery, autojump_clock, kind, name):
     """The new release reads the log of the old one."""
@@ -232,7 +235,7 @@ async def test_in_a_rollout_under_writes(nursery, autojump_clock, caplog, kind, 
     assert "differs" not in caplog.text
 
 
-@both
+@both_registry_long
 @pytest.mark.parametrize("name", [name for name, it in EDITS.items() if isinstance(it.then, dict)])
 async def test_rolled_back(nursery, autojump_clock, kind, name):
     """The new release was active, and has written a row. The refused edits went back above."""
@@ -272,7 +275,7 @@ STRICTER_ROWS = {
 }
 
 
-@both
+@both_registry_long
 @pytest.mark.parametrize("end", ["stop", "kill"])
 @pytest.mark.parametrize("stricter", STRICTER_ROWS.values(), ids=STRICTER_ROWS)
 async def test_a_stricter_class_leaves_stored_values_alone(
@@ -290,6 +293,7 @@ async def test_a_stricter_class_leaves_stored_values_alone(
 edited_commands = pytest.mark.parametrize("prepare", [with_input_check, with_other_effect])
 
 
+@pytest.mark.long
 @both
 @edited_commands
 async def test_an_edited_command_leaves_older_rows_alone(nursery, autojump_clock, kind, prepare):
@@ -301,6 +305,7 @@ async def test_an_edited_command_leaves_older_rows_alone(nursery, autojump_clock
     await check(servers, "a", ["a"], P)
 
 
+@pytest.mark.long
 @both
 @edited_commands
 async def test_an_edited_command_is_refused_after_a_kill(nursery, autojump_clock, kind, prepare):
@@ -355,6 +360,7 @@ async def test_a_rollback_names_what_needs_the_new_release(
     await check(servers, "a", [], refusal)
 
 
+@pytest.mark.long
 @both
 @pytest.mark.parametrize("name", ["rename a field", "drop a used field", "remove an unused field"])
 @pytest.mark.parametrize("backwards", [False, True], ids=["upgrade", "rollback"])

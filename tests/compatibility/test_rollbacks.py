@@ -23,6 +23,7 @@ async def restart(servers, release, name):
     await servers.start(release, name)
 
 
+@pytest.mark.long
 async def test_a_call_that_a_member_lacks_is_refused(autojump_clock, servers):
     """That holds at each server, also while the member is down, and ends with the rollback."""
     await servers.start(NEW, "abc")
@@ -45,6 +46,7 @@ async def test_a_call_that_a_member_lacks_is_refused(autojump_clock, servers):
         await check(servers, name, ["first", "second"], {})
 
 
+@pytest.mark.long
 async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(
     autojump_clock, servers
 ):
@@ -61,6 +63,7 @@ async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(
     await check(servers, "a", ["first", "second"], {})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["stop", "kill"])
 async def test_a_server_that_cannot_apply_its_log_takes_the_leaders_state(
     autojump_clock, servers, end
@@ -94,6 +97,7 @@ async def test_a_leader_that_meets_such_a_call_steps_down(autojump_clock, server
         await check(servers, name, ["late"], {})
 
 
+@pytest.mark.long
 async def test_without_a_server_that_has_the_call_all_stop_with_their_data(autojump_clock, servers):
     """They were killed, and went back together."""
     await servers.start(NEW, "abc")
@@ -110,6 +114,7 @@ async def test_without_a_server_that_has_the_call_all_stop_with_their_data(autoj
     await check(servers, "a", ["first"], {})
 
 
+@pytest.mark.long
 async def test_a_state_that_it_would_lose_stops_the_server(autojump_clock, servers):
     """The newer release starts again."""
     new = row(port=PORT, gpu=(str, ""))

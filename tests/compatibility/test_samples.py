@@ -66,6 +66,7 @@ async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, name, 
         assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(kind.sales)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["schedules-stopped", "schedules-crashed"])
 async def test_schedules_of_0_5_continue(tmp_path, name):
     """The real 0.5.0 ran a job before a snapshot and after it. Its class had one more field."""

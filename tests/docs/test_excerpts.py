@@ -83,6 +83,7 @@ async def test_an_agent_opens_with_a_keyring():
     await run("keyring", {"key": bytes(16), "open_agent": opener})
 
 
+@pytest.mark.long
 def test_a_service_is_registered_found_and_drained():
     """The three blocks follow each other; the subscription ends with its first line."""
 

@@ -65,12 +65,14 @@ class SimulatedBroker:
                 earlier = frame
 
 
+@pytest.mark.long
 @each_check
 async def test_the_link_works_on_a_slow_broker(check, autojump_clock):
     """The largest message takes sixteen election timeouts."""
     await check(SimulatedBroker(60_000, 1_000_000, loss=0.0).link)
 
 
+@pytest.mark.long
 @each_check
 async def test_the_link_works_on_a_lossy_radio(check, autojump_clock):
     """It has frames of 250 bytes at 115 kbit/s, and the settings that the guide advises."""

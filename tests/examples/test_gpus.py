@@ -73,6 +73,7 @@ def test_it_runs_under_asyncio_and_in_threads(program):
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.long
 async def test_a_claim_survives_the_leader(autojump_clock):
     """The next leader refuses to give the same worker to another job."""
     async with open_cluster(Gpus) as cluster:

@@ -140,6 +140,7 @@ ADMITTED = {
 }
 
 
+@pytest.mark.long
 @PORTS
 @pytest.mark.parametrize("protection", ADMITTED)
 async def test_only_our_own_authority_counts(
@@ -152,6 +153,7 @@ async def test_only_our_own_authority_counts(
             assert ADMITTED[protection][kind] == await credentials.admitted(address, kind), kind
 
 
+@pytest.mark.long
 async def test_a_client_refuses_a_server_of_the_systems_authority(credentials, address, tmp_path):
     """That server has the right name, and would accept the client."""
     tls = quorum.Tls(*credentials.files(credentials.own, CLIENT))
@@ -163,6 +165,7 @@ async def test_a_client_refuses_a_server_of_the_systems_authority(credentials, a
             await client.do(Counter.add, 1)
 
 
+@pytest.mark.long
 async def test_a_server_that_is_listed_as_a_client_can_join(credentials, address, tmp_path):
     """It adds itself as a client, and then calls as a member."""
     tls = quorum.Tls(*credentials.files(credentials.own, CLIENT))

@@ -76,6 +76,7 @@ def texts(tree):
             yield node
 
 
+@pytest.mark.long
 def test_no_message_gives_the_outcome_by_hand():
     """If this fails, delete the clause, and raise the class that has this outcome."""
     found = []

@@ -120,6 +120,7 @@ def open_server(flavour, work):
     return flavour.open_catalog(config, Echoing(), on_leader=[work])
 
 
+@pytest.mark.long
 def test_work_on_the_leader_runs_in_the_loop_of_its_user_and_is_cancelled_there():
     """Its `finally` block has run when the node's block ends."""
 
@@ -159,6 +160,7 @@ def test_a_thread_cannot_go_on_with_the_work_of_a_leader_that_has_ended():
     may_end.set()
 
 
+@pytest.mark.long
 def test_a_node_under_asyncio_can_be_operated():
     """It has readiness, statistics, a handover and a leave, as under trio."""
 

@@ -24,6 +24,7 @@ def pass_time(world: World, seconds: float) -> None:
         world.advance()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("config", [Config.lan(), Config.wan()], ids=["lan", "wan"])
 @pytest.mark.parametrize("missed", [900_000, 3_000_000])
 def test_catching_up_at_two_megabits_sends_the_missed_bytes_once(config, missed):

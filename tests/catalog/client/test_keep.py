@@ -129,6 +129,7 @@ async def test_others_do_not_keep_the_row_of_a_dead_holder_alive(autojump_clock,
         await scheduler.do(Gpus.finish, LLAMA)
 
 
+@pytest.mark.long
 async def test_a_block_outlasts_an_outage_and_writes_its_latest_row_again(autojump_clock, cluster):
     """Meanwhile it says that the row may be gone."""
     async with cluster.nodes["c1"].keep(Gpus.offer, LLAMA) as kept:
@@ -152,6 +153,7 @@ async def test_all_blocks_of_a_client_share_their_row_again_after_its_loss(autoj
         assert await listed(cluster) == (LLAMA,)
 
 
+@pytest.mark.long
 async def test_an_outage_of_the_servers_does_not_undo_the_writes_of_others(autojump_clock, cluster):
     """The row has survived, so it is only renewed. A watch says when it is not current."""
     node = cluster.nodes["c1"]
@@ -168,6 +170,7 @@ async def test_an_outage_of_the_servers_does_not_undo_the_writes_of_others(autoj
         assert (kept.lost, watch.connected, await listed(cluster)) == ("", True, (busy,))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("second", ["c1", "c2"])
 async def test_workers_share_a_row_until_the_last_one_ends(autojump_clock, cluster, second):
     """The second begins at once, and the row has no gap when the first one ends."""
@@ -188,6 +191,7 @@ async def test_workers_share_a_row_until_the_last_one_ends(autojump_clock, clust
     assert await listed(cluster) == ()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("exclusive", [False, True])
 async def test_an_exclusive_block_shares_with_nobody(autojump_clock, cluster, exclusive):
     """The later block waits, whichever of the two is the exclusive one."""
@@ -198,6 +202,7 @@ async def test_an_exclusive_block_shares_with_nobody(autojump_clock, cluster, ex
         assert await listed(cluster) == (LLAMA,)
 
 
+@pytest.mark.long
 async def test_a_holder_that_is_cut_off_ends_before_its_successor_begins(
     autojump_clock, cluster, nursery, monkeypatch
 ):

@@ -40,6 +40,7 @@ async def root():
         yield root
 
 
+@pytest.mark.long
 async def test_a_denied_step_is_named_and_reads_are_filtered(autojump_clock, root, monkeypatch):
     """Neither a denial nor a transaction that only reads is applied as a command."""
     app = root.with_token("app")
@@ -55,6 +56,7 @@ async def test_a_denied_step_is_named_and_reads_are_filtered(autojump_clock, roo
         await app.transact([ExpectAbsent("mine/a")])
 
 
+@pytest.mark.long
 async def test_a_new_service_and_its_check_need_only_the_service(autojump_clock, root):
     """A check of the node itself needs the node."""
     await root.transact([RegisterNode(Node("n", "h"))])

@@ -17,6 +17,7 @@ from catalog.testing import open_cluster
 from tests.catalog.jobs import Jobs
 
 
+@pytest.mark.long
 async def test_a_client_outlives_all_servers_that_it_began_with(autojump_clock):
     """They are replaced one at a time, first the one whose address it was given."""
     async with open_cluster(Jobs, clients=0) as cluster, cluster.connect("s1") as client:
@@ -29,6 +30,7 @@ async def test_a_client_outlives_all_servers_that_it_began_with(autojump_clock):
         assert {"s4", "s5", "s6"} == {one.name for one in (await client.call(Operator.peers)).peers}
 
 
+@pytest.mark.long
 async def test_clients_spread_over_their_addresses(autojump_clock):
     """Their registrations all go to the first, and to the next once that is lost."""
     names = ("c1", "c2", "c3")
@@ -47,6 +49,7 @@ async def test_clients_spread_over_their_addresses(autojump_clock):
         assert await home_of(clients[0]) == "c2"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("given", [("c1",), ("c1", "c2")])
 async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, monkeypatch, given):
     """It backs off, whether or not it was given other addresses."""
@@ -65,6 +68,7 @@ async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, monkeypat
     assert 0 < send.call_count <= 16
 
 
+@pytest.mark.long
 async def test_followers_report_an_outage_despite_a_long_hold(autojump_clock):
     """Once its client is closed, the watch raises instead of waiting for ever."""
     async with open_cluster(servers=1, clients=0) as cluster:
@@ -117,6 +121,7 @@ async def test_the_server_is_chosen_again_after_a_while(autojump_clock):
         assert first == (await client.info())["name"]
 
 
+@pytest.mark.long
 async def test_a_long_hold_does_not_keep_a_service_at_a_dead_server(autojump_clock):
     """Programs choose it to outlast an outage of all servers, and here two of them answer."""
     async with (

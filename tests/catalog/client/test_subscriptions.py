@@ -280,6 +280,7 @@ async def test_each_subscription_gets_its_own_changes(cluster, autojump_clock):
         assert (index, ADDED) == (change.index, change.kind)
 
 
+@pytest.mark.long
 async def test_a_prefix_is_followed_like_a_service(cluster, autojump_clock):
     """It delivers all keys, then each change."""
     server = cluster.nodes["s1"]
@@ -293,6 +294,7 @@ async def test_a_prefix_is_followed_like_a_service(cluster, autojump_clock):
         assert await server.items("a/") == config.view
 
 
+@pytest.mark.long
 async def test_idle_subscriptions_take_one_request_at_a_time(cluster, monkeypatch, autojump_clock):
     """Their agent holds one watch, reads nothing, and each of them knows that it is current."""
     client, reads, ask = cluster.nodes["c1"], [], Servers._ask
@@ -310,6 +312,7 @@ async def test_idle_subscriptions_take_one_request_at_a_time(cluster, monkeypatc
         assert all(web.connected and web.age < 6 for web in (one, other))
 
 
+@pytest.mark.long
 async def test_without_a_server_subscriptions_grow_old(cluster, autojump_clock):
     """Their age counts from the last contact, not from the last change. Later they recover."""
     async with cluster.nodes["c1"].subscribe("web") as web:

@@ -45,6 +45,7 @@ async def servers_after_a_while(cluster: Cluster) -> tuple[str, ...]:
     return (await cluster.leader()).raft.statistics().members.everyone
 
 
+@pytest.mark.long
 async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_clock):
     """It needs each command of the voters, whether its class is older or another one."""
     async with open_cluster(Films, servers=1, clients=0) as cluster:
@@ -62,6 +63,7 @@ async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_
         assert "s4" in await servers_after_a_while(cluster)
 
 
+@pytest.mark.long
 async def test_a_server_that_left_does_not_return_below_the_active_version(autojump_clock, caplog):
     """It has its data and asks for no admission, so the leader's log names what it lacks."""
     async with open_cluster(Books, clients=0) as cluster:
@@ -77,6 +79,7 @@ async def test_a_server_that_left_does_not_return_below_the_active_version(autoj
         assert "s3 lacks the command 'films.pop'" in caplog.text
 
 
+@pytest.mark.long
 async def test_an_old_server_is_admitted_while_a_voter_has_its_release(autojump_clock):
     """A rollout can be undone by replacing servers."""
     async with open_cluster(Books, clients=0) as cluster:
@@ -98,6 +101,7 @@ def protecting(*names: str) -> Configure:
     return configure
 
 
+@pytest.mark.long
 async def test_a_new_server_without_access_control_gets_no_data(autojump_clock):
     """It would answer stale reads without a token."""
     async with open_cluster(

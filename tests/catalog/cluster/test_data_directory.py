@@ -48,6 +48,7 @@ async def test_a_first_start_that_crashed_still_gets_the_founders(config):
     assert Members(voters=["a"]) == recovered.mark.members
 
 
+@pytest.mark.long
 async def test_a_founder_restarts_without_a_warning_about_new_members(agents, eventually, caplog):
     """Raft's warning `members_ignored` has advice that does not apply to a registry."""
     first = await agents.start_server("s1", bootstrap_expect=1)

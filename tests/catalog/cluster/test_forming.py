@@ -43,6 +43,7 @@ async def voters_of(node) -> list[str]:
     return [peer.name for peer in (await node.call(Operator.peers)).peers if peer.voter]
 
 
+@pytest.mark.long
 async def test_new_servers_found_no_cluster_while_the_old_ones_are_down(autojump_clock):
     """They meet only client agents, which tell them of no failed member."""
     seeds: list[str] = []
@@ -127,6 +128,7 @@ async def test_a_dead_voter_is_given_up_after_gossip_has_forgotten_it(autojump_c
         assert ["s1", "s2"] == await voters_of(first)
 
 
+@pytest.mark.long
 async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_clock):
     """The number of its founders does not matter."""
     async with open_cluster(Tickets, servers=5, clients=0) as cluster:
@@ -138,6 +140,7 @@ async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_c
         assert (True, 1, 1) == (report.healthy, report.failure_tolerance, report.tolerance_expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rank", range(3))
 async def test_a_majority_leaves_at_the_same_moment(autojump_clock, rank):
     """The server that stays goes on alone, whichever of them leads."""
@@ -178,6 +181,7 @@ async def test_a_new_server_of_the_largest_cluster_is_ready_only_when_it_votes(a
         assert "its vote does not count yet" == await node.call(AgentStatus.ready)
 
 
+@pytest.mark.long
 async def test_a_dead_server_is_not_healthy_because_its_address_answers(autojump_clock):
     """It would become a voter before gossip notices its failure."""
 

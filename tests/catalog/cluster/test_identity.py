@@ -59,6 +59,7 @@ def test_an_identity_moves_on_only_to_a_successor(ours, theirs, then):
     assert then == identity.id
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_early", [False, True])
 async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, is_early):
     """All names are equal. An early client connects before its cluster has an ID."""
@@ -83,6 +84,7 @@ async def test_a_client_does_not_follow_an_address_into_another_cluster(agents, 
     assert await other.get("key") is None
 
 
+@pytest.mark.long
 async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, monkeypatch):
     """It has sent its last request before there was one."""
     monkeypatch.setattr("catalog._client.remote.WATCH_SECONDS", inf)
@@ -108,6 +110,7 @@ async def test_a_founder_takes_no_log_of_a_cluster_that_it_has_not_heard_of():
         assert links.accepts_cluster("1d")
 
 
+@pytest.mark.long
 async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypatch):
     """The greeting without an ID and the one with it arrive together."""
     server = await agents.start("s1", **SOLE)
@@ -152,6 +155,7 @@ async def test_an_agent_that_has_used_a_recovered_cluster_knows_its_id(agents):
         assert identity.id == connections.identity.id
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["s2", ""])
 async def test_only_an_agent_tells_of_a_recovery_by_its_call(agents, name):
     """A client must not be able to stop a server."""
@@ -166,6 +170,7 @@ async def test_only_an_agent_tells_of_a_recovery_by_its_call(agents, name):
     assert bool(name) == (recovered == identity.id)
 
 
+@pytest.mark.long
 async def test_an_agent_at_the_address_of_a_dead_server_does_not_forward_to_itself(agents):
     """Gossip has not noticed the failure yet."""
     slow = {"gossip": rumor.Config.wan()}
@@ -176,6 +181,7 @@ async def test_an_agent_at_the_address_of_a_dead_server_does_not_forward_to_itse
     assert ["s1", "s2"] == list(heir.node.agents.servers)
 
 
+@pytest.mark.long
 async def test_two_clusters_cannot_be_joined(agents):
     """The error names both IDs."""
     one, two = [await agents.start(name, **SOLE) for name in ("s1", "s2")]
@@ -187,6 +193,7 @@ async def test_two_clusters_cannot_be_joined(agents):
     assert (1, 1) == (len(await one.members()), len(await two.members()))
 
 
+@pytest.mark.long
 async def test_another_cluster_at_a_remembered_address_disturbs_neither_side(
     agents, eventually, tmp_path
 ):
@@ -436,6 +443,7 @@ async def test_a_server_without_its_journal_waits_until_one_is_restored(agents, 
     assert b"value" == (await first.get("key")).value
 
 
+@pytest.mark.long
 async def test_a_journal_is_used_although_the_server_has_waited_without_one(agents, tmp_path):
     """The platform has started it with an empty directory before the operator restores it."""
     await (await agents.start_server("s1", bootstrap_expect=1)).put("key", b"value")
@@ -449,6 +457,7 @@ async def test_a_journal_is_used_although_the_server_has_waited_without_one(agen
     assert b"value" == (await first.get("key")).value
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("form", [list, ", ".join])
 async def test_a_client_takes_the_first_of_several_addresses_that_answers(
     agents, unused_address, form

@@ -31,6 +31,7 @@ async def test_a_join_request_merges_two_gossip_pools(agents, unused_address):
         await client.call(Membership.join_gossip, (unused_address,))
 
 
+@pytest.mark.long
 async def test_keys_of_gossip_are_changed_everywhere_and_kept(agents, tmp_path):
     """One request changes them. An agent without keys refuses the request."""
     plain = await agents.start("p1", server=True, bootstrap_expect=1)

@@ -40,6 +40,7 @@ def trust_of(settings) -> Trust:
     return Trust(settings["tls_ca"], settings["tls_cert"], settings["tls_key"])
 
 
+@pytest.mark.long
 async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, caplog):
     """Servers, a client agent and a user connect, and no security warning is logged."""
     servers = {}
@@ -72,6 +73,7 @@ async def test_a_caller_that_gives_up_is_not_said_to_lack_tls(agents, issue, cap
     assert "does not use TLS" not in caplog.text
 
 
+@pytest.mark.long
 async def test_unauthenticated_callers_are_refused_with_a_reason(agents, issue, caplog):
     """This covers missing TLS, unexpected TLS, and a foreign certificate."""
     caplog.set_level(logging.INFO, logger="catalog")
@@ -132,6 +134,7 @@ def test_a_server_checks_its_own_certificate(issue, names, authority, says):
         server.trust()
 
 
+@pytest.mark.long
 async def test_agents_give_their_requests_to_servers_only(agents, issue, unchecked):
     """An agent that claims to be a server without a server certificate gets no requests."""
     fake = await agents.start("f1", server=True, bootstrap_expect=1, **issue("f1", CLIENT))
@@ -168,6 +171,7 @@ async def test_one_host_gets_no_more_than_its_share(agents, caplog):
                 await trio.sleep(0.05)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("magic", [MAGIC, QUORUM_MAGIC])
 async def test_a_plain_text_connection_is_closed(agents, issue, magic):
     """Both protocols that TLS protects close it."""
@@ -223,6 +227,7 @@ async def test_certificates_are_renewed_while_it_runs(agents, issue):
 WAN = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local()}
 
 
+@pytest.mark.long
 async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, issue, eventually):
     """A server of dc2 gets requests only if its certificate is for dc2."""
     role = "server.dc2.catalog"
@@ -276,6 +281,7 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(
             pass
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("names", [("c1",), ("c1", ROLE), ("s9", "server.dc2.catalog")])
 async def test_a_wan_server_needs_its_own_certificate(agents, issue, nursery, names):
     """A client cannot act as a server, nor one server as another."""
@@ -286,6 +292,7 @@ async def test_a_wan_server_needs_its_own_certificate(agents, issue, nursery, na
         await connections.reach([parse_address(server.address_wan)])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("caller", "names"),
     [("", ("ann",)), ("", ("user.dc2.catalog",)), ("c1", ("c1", USER)), ("c1", ("c2", CLIENT))],
@@ -317,6 +324,7 @@ async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked)
             await ServersOnly(own.cert, own.key, own.ca, role=ROLE).dial(stream, "s2")
 
 
+@pytest.mark.long
 async def test_the_copy_of_a_client_agent_ends_and_the_original_stays(agents, issue):
     """Both have the same certificate, which is not a server's."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, **issue("s1", ROLE))

@@ -121,6 +121,7 @@ async def test_other_lookups_go_to_a_server(agent, asked, autojump_clock):
     assert 3 == len(asked)
 
 
+@pytest.mark.long
 async def test_copies_are_bounded(agent, monkeypatch, autojump_clock):
     """Their number and their idle time are limited."""
     monkeypatch.setattr(copies, "UNUSED_MAX", 20)
@@ -133,6 +134,7 @@ async def test_copies_are_bounded(agent, monkeypatch, autojump_clock):
     assert set() == followed(agent)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
 async def test_equal_blocking_lookups_share_one_reply(agent, replication, autojump_clock):
     """So an interface encodes it only once, whichever kind of instance has changed."""

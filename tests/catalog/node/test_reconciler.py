@@ -12,6 +12,7 @@ from catalog.testing import open_cluster
 from quorum.recover import recover
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_a_node_of_a_backup_is_critical_until_gossip_knows_it(is_restored, autojump_clock):
     """After a mere restart it keeps its health for a minute: its agent may not have reconnected."""

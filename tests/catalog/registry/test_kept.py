@@ -34,6 +34,7 @@ class Providers(BaseRegistry):
             raise KeyError(name)
 
 
+@pytest.mark.long
 async def test_a_row_lives_while_it_is_renewed(autojump_clock):
     """A row without renewals goes after its time, and one without a time stays."""
     async with open_cluster(Providers, servers=1) as cluster:
@@ -100,6 +101,7 @@ async def test_a_faulty_trigger_keeps_only_its_own_row(autojump_clock, caplog):
     assert 1 < caplog.text.count("cannot expire") < 8
 
 
+@pytest.mark.long
 async def test_rows_expire_whose_keys_do_not_fit_in_one_entry(autojump_clock):
     """The entry of a tick names no row."""
     async with open_cluster(Providers, servers=1, clients=0) as cluster:
@@ -111,6 +113,7 @@ async def test_rows_expire_whose_keys_do_not_fit_in_one_entry(autojump_clock):
         assert not await node.read(Providers.names)
 
 
+@pytest.mark.long
 async def test_a_leader_that_returns_gives_each_row_a_new_period(autojump_clock):
     """It knows the renewals under the leader in between."""
     async with open_cluster(Providers) as cluster:

@@ -30,6 +30,7 @@ class WithKeys(OnlyServices):
     keys: Keys = Factory(Keys)
 
 
+@pytest.mark.long
 async def test_services_alone_list_the_members(autojump_clock):
     """The leader registers the nodes that gossip knows."""
     async with open_cluster(OnlyServices, servers=1) as cluster:
@@ -39,6 +40,7 @@ async def test_services_alone_list_the_members(autojump_clock):
     assert ["c1", "s1"] == [one.node.name for one in nodes]
 
 
+@pytest.mark.long
 async def test_coordinates_need_only_services(autojump_clock):
     """Each node sends its own."""
     async with open_cluster(WithCoordinates, servers=1) as cluster:
@@ -46,6 +48,7 @@ async def test_coordinates_need_only_services(autojump_clock):
         assert 2 == len((await (await cluster.leader()).read(Coordinates.find)).value)
 
 
+@pytest.mark.long
 async def test_keys_need_only_sessions(autojump_clock):
     """Sessions in turn need the nodes."""
     async with open_cluster(WithKeys, servers=1) as cluster:
@@ -53,6 +56,7 @@ async def test_keys_need_only_sessions(autojump_clock):
         assert b"value" == (await cluster.nodes["c1"].get("key")).value
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
 async def test_registrations_need_only_services(replication, autojump_clock):
     """Another node finds the instance."""

@@ -78,6 +78,7 @@ async def test_a_pause_of_its_process_does_not_make_a_server_behind(autojump_clo
     assert "may miss changes" not in caplog.text
 
 
+@pytest.mark.long
 async def test_a_reader_confirms_the_leader_before_it_joins_others(autojump_clock):
     """A server that is cut off refuses it, although equal queries are waiting there."""
 

@@ -81,6 +81,7 @@ async def test_a_blocking_query_with_an_index_of_a_lost_cluster_returns_at_once(
     assert reply.value == ("a", "b")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["c1", "s1"])
 async def test_a_blocking_query_waits_after_the_index_of_a_write_that_changed_nothing(
     autojump_clock, name

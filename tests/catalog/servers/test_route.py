@@ -13,6 +13,7 @@ from tests.catalog.jobs import Jobs
 STALE = ReadOptions(Consistency.STALE)
 
 
+@pytest.mark.long
 async def test_an_error_without_a_leader_says_why_there_is_none(autojump_clock):
     """Each kind of caller learns it after the hold time, and stale reads go on."""
     async with open_cluster(Jobs) as cluster, cluster.connect("c1") as client:
@@ -44,6 +45,7 @@ async def test_a_server_uses_its_replica(autojump_clock):
             assert agent.node.servers.routes("").client is None
 
 
+@pytest.mark.long
 async def test_a_server_without_data_asks_one_that_has_some(autojump_clock):
     """Raft's messages do not reach the new server, so its replica stays empty."""
     async with open_cluster(Jobs, clients=0) as cluster:

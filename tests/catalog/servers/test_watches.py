@@ -32,6 +32,7 @@ async def test_a_watch_yields_each_different_result(autojump_clock, node):
     assert 2 == await anext(watch)
 
 
+@pytest.mark.long
 async def test_a_watch_outlasts_an_outage(autojump_clock, cluster, node):
     """It does not repeat its last result afterwards, at whichever server it goes on."""
     watch = node.watch(Jobs.count)
@@ -49,12 +50,14 @@ async def test_a_watch_outlasts_an_outage(autojump_clock, cluster, node):
     assert (True, 1, True) == (calm.cancelled_caught, await anext(watch), watch.connected)
 
 
+@pytest.mark.long
 async def test_a_watch_raises_an_error_that_waiting_does_not_cure(autojump_clock, node):
     """The query refuses."""
     with pytest.raises(Refused, match="not today"):
         await anext(node.watch(Jobs.unwilling))
 
 
+@pytest.mark.long
 async def test_a_watch_does_not_go_back_to_the_state_of_a_replica_that_is_behind(
     autojump_clock, cluster
 ):
@@ -94,6 +97,7 @@ async def test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_u
     assert 2 == await anext(watch)
 
 
+@pytest.mark.long
 async def test_a_cancelled_step_misses_nothing(autojump_clock, node):
     """The iterator can be used again after a timeout."""
     watch = node.watch(Jobs.count)

@@ -59,6 +59,7 @@ def test_a_seed_determines_its_run():
     assert min(counts["completed"], counts["crashes"], counts["partitions"]) > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "text"),
     [(Counter.use_outside_state, "different states"), (Counter.divide, "ZeroDivisionError")],

@@ -140,6 +140,7 @@ async def test_calls_do_not_keep_waiting_for_a_data_centre_that_is_down(pair, un
         await one.node.servers.routes("b").handle()
 
 
+@pytest.mark.long
 async def test_one_address_joins_all_servers_of_both(agents, until):
     """Later servers join too. A server that leaves its data centre leaves the pool."""
     first = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
@@ -219,6 +220,7 @@ async def test_a_failed_server_is_dismissed_by_name(pair, until, crash):
         await one.at("b").get("k")
 
 
+@pytest.mark.long
 async def test_unreachable_data_centres_delay_nothing(agents, unused_address):
     """A server starts, serves and stops as if it were alone."""
     with trio.socket.socket() as deaf:  # accepts connections, but never answers
@@ -240,6 +242,7 @@ async def test_unreachable_data_centres_delay_nothing(agents, unused_address):
                 await alone.leave()
 
 
+@pytest.mark.long
 async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     """Joining another data centre by its LAN address gives an explanatory error."""
     one, two = pair
@@ -253,6 +256,7 @@ async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     assert ["s2"] == [member.name for member in await two.members()]
 
 
+@pytest.mark.long
 async def test_the_wan_port_serves_servers_only(pair, caplog):
     """It refuses users, agents that mistake it for the LAN port, and invalid data."""
     one, _ = pair
@@ -316,6 +320,7 @@ async def test_wan_traffic_leaves_from_the_wan_address(agents):
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_each_data_centre_has_its_own_copies(agents, until):
     """A service of the same name elsewhere is another one."""
     one = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))

@@ -240,6 +240,7 @@ def test_a_thread_leads_until_its_token_has_ended(error, logged, caplog, short_p
     assert "lease_lost" not in {one.event for one in caplog.records}
 
 
+@pytest.mark.long
 async def test_a_cancelled_job_keeps_the_lock_until_it_has_ended(autojump_clock):
     """Its last step takes several leases, as that of a thread may. Its token has ended at once."""
     events: list[object] = []

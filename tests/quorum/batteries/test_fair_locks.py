@@ -141,6 +141,7 @@ def test_a_thread_that_sleeps_on_its_token_wakes_when_it_is_lost():
     assert "has woken" == events.get_nowait()
 
 
+@pytest.mark.long
 async def test_the_log_says_why_a_job_runs_nowhere_and_who_leads(autojump_clock, caplog):
     """There is one warning for an outage, however long that is."""
     caplog.set_level(logging.INFO, "quorum")

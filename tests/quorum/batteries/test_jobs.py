@@ -419,6 +419,7 @@ async def three_copies(schedule, job):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_a_job_leaves_broken_machines(autojump_clock, errors):
     """The first two machines that get a run fail every run."""
     machines = []

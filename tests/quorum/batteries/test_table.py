@@ -353,6 +353,7 @@ def large_shop():
     return Shop(Table({key: Order("eva") for key in range(INLINE_VALUES_MAX)}))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["snapshot", "digest_with_trial"])
 async def test_writes_go_on_while_a_server_that_cannot_fork_reads_its_tables(monkeypatch, method):
     """The thread waits for a write here, and still does not see it."""
@@ -432,6 +433,7 @@ class NewDesk:
         return list(self.tickets.where("priority", priority))
 
 
+@pytest.mark.long
 async def test_tables_gain_a_field_and_an_index_in_a_rollout_under_writes(autojump_clock):
     """The new index works at once, on the old rows. One server goes back and forth meanwhile."""
     acknowledged, numbers = set(), count()

@@ -13,6 +13,7 @@ from quorum.testing import open_cluster
 ROUNDS = 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("tasks", "window"), [pytest.param(1000, 1024, marks=pytest.mark.long), (200, 16)]
 )

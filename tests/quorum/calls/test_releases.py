@@ -234,6 +234,7 @@ async def test_a_server_goes_back_until_the_data_needs_the_new_release(autojump_
         await go_back(NewJob("first", priority=5))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("new", [Wider, New])
 @pytest.mark.parametrize("older", [*NAMES, "ann bob", "ann cem", "bob cem"])
 async def test_mixed_founders_begin_with_the_oldest_release(nursery, autojump_clock, new, older):
@@ -363,6 +364,7 @@ class Corrected(Strict):
         self.jobs[:] = [Job("corrected")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
 async def test_a_failed_migration_changes_nothing_and_stops_no_server(
     cluster, autojump_clock, name

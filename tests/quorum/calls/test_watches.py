@@ -104,6 +104,7 @@ async def test_equal_watches_share_one_run(open_shop, runs):
         assert seen[0][1] is not seen[1][1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "query", "write", "rest"),
     [

@@ -46,6 +46,7 @@ def get(address, path):
     raise AssertionError(f"{address} does not answer")
 
 
+@pytest.mark.long
 def test_one_server_needs_only_a_directory_and_an_address(start, tmp_path, capsys):
     """It keeps its state over a restart, and a second process is told how to share it."""
     address, other = addresses(2)

@@ -120,6 +120,7 @@ class WithoutSnapshots(MemoryLink):
         raise ConnectionError("too large")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "check"),
     [

@@ -158,6 +158,7 @@ OWNER = {"pet": {"kind": "dog"}, "page": "https://a.example/b", "password": "x",
 DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
@@ -328,6 +329,7 @@ def test_an_unsupported_type_in_a_model_or_a_union_is_refused_at_the_start():
             Replicated(keeper(kind)())
 
 
+@pytest.mark.long
 def test_a_model_can_be_the_replicated_object():
     """An object that it stores twice stays one object."""
 

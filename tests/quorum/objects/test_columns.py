@@ -153,6 +153,7 @@ def through(columns: Columns, value: Any) -> Any:
 COLUMNS = Columns(Jobs)
 
 
+@pytest.mark.long
 @given(states)
 def test_values_come_back_exactly_and_nothing_mutable_is_shared(state):
     """The copy has the same columns, so replicas do not differ by having restored a snapshot."""
@@ -169,6 +170,7 @@ def test_values_come_back_exactly_and_nothing_mutable_is_shared(state):
     assert cbor2.dumps(COLUMNS.pack(state)) == cbor2.dumps(COLUMNS.pack(copy))
 
 
+@pytest.mark.long
 @given(states)
 def test_columns_are_read_as_rows_without_their_type(state):
     """The translation between releases needs exactly these rows."""
@@ -177,6 +179,7 @@ def test_columns_are_read_as_rows_without_their_type(state):
     assert cbor2.dumps(Form(Jobs).plain(state)) == cbor2.dumps(rows)
 
 
+@pytest.mark.long
 @given(states, values, st.sampled_from(list(attrs.fields_dict(Values))))
 def test_the_comparison_by_columns_finds_what_that_by_rows_finds(state, other, name):
     """One field of one record gets another value, which may be an equal one."""
@@ -202,6 +205,7 @@ def many_jobs() -> Jobs:
     return Jobs({str(at): Job(one, ["a"], {}, Model(), at, []) for at in range(BLOCK + 1)})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", CHANGES)
 def test_one_value_that_would_change_is_refused_among_many(change):
     """It is in the last block. If its type is supported, it is kept instead."""

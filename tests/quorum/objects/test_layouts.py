@@ -180,6 +180,7 @@ def test_each_class_of_the_table_is_tried():
     assert ATOMS.keys() <= LEAVES.keys()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", LEAVES, ids=str)
 @settings(max_examples=30)
 @given(data=st.data())

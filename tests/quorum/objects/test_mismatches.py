@@ -98,6 +98,7 @@ ANNOTATIONS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
 def test_each_supported_value_is_kept_under_each_annotation(annotation, monkeypatch):
     """It survives a snapshot with the same digest, and reaches a client."""
@@ -154,6 +155,7 @@ def test_the_order_of_a_set_in_a_list_field_is_not_compared():
     assert one.state_digest() == other.state_digest()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_remote", [False, True])
 def test_a_command_returns_an_order_with_a_float_in_its_decimal_field(is_remote, tmp_path):
     """The order has left the state, so an error instead of the result would lose it."""

@@ -63,6 +63,7 @@ UNSUPPORTED = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "value"), UNSUPPORTED)
 def test_a_value_that_would_change_is_rejected_with_its_field(name, value):
     """The check runs when the machine is opened, and for each snapshot."""

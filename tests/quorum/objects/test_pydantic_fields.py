@@ -159,6 +159,7 @@ def assert_arrives(model):
         assert repr(copy) == repr(model) or "tzinfo" in repr(model)  # pydantic has its own class
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "values"), FIELDS, ids=[f"{at} {kind!s:.50}" for at, (kind, _) in enumerate(FIELDS)]
 )

@@ -29,6 +29,7 @@ def folder():
         yield folder
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
 async def test_the_example_is_a_link(check, folder):
     """Readers copy it."""

@@ -321,6 +321,7 @@ async def test_a_server_whose_replay_differs_takes_the_leaders_state(autojump_cl
         assert NAMES == await servers.replicas["a"].look(lambda it: it.names)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("users", [NAMES, ["al"]])
 async def test_servers_that_were_all_killed_and_edited_stop(autojump_clock, size, users):
     """With one write, only the leader has applied it. The followers must not run it either."""
@@ -409,6 +410,7 @@ async def test_a_restarted_server_is_ready_only_after_a_comparison(autojump_cloc
         assert servers.servers["a"].statistics().compared > len(NAMES)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("was_leader", [False, True])
 async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock, was_leader):
     """The new code refuses a write that the others accepted meanwhile. A rollback repairs it."""
@@ -425,6 +427,7 @@ async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock, 
         assert ["eva", "al"] == await servers.names("a")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Servers, HandingOver])
 async def test_the_last_server_with_the_right_state_completes_a_rollout(autojump_clock, kind):
     """It stops with a commit that it has not applied, as during the digest of a large state."""

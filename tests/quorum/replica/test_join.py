@@ -34,6 +34,7 @@ async def grow(site):
     await site.wait_whole(site.members)
 
 
+@pytest.mark.long
 async def test_two_servers_join_at_once_and_found_nothing_before(site, caplog):
     """They are a majority of `members`, and their first seed never answers."""
     seeds = [site.free.pop(), site.members["n1"]]
@@ -46,6 +47,7 @@ async def test_two_servers_join_at_once_and_found_nothing_before(site, caplog):
     assert NAMES == site.running["n1"].server.statistics().members.voters
 
 
+@pytest.mark.long
 async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_address(site):
     """A service manager repeats the command, whatever has happened to the machine."""
     await grow(site)
@@ -56,6 +58,7 @@ async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_addre
         await site.wait_whole(site.members)
 
 
+@pytest.mark.long
 async def test_the_founder_becomes_a_joiner_too(site, caplog):
     """With `join`, it founds no second cluster after losing its disk."""
     await grow(site)
@@ -68,6 +71,7 @@ async def test_the_founder_becomes_a_joiner_too(site, caplog):
         await site.wait_whole(site.members)
 
 
+@pytest.mark.long
 async def test_servers_that_have_all_moved_find_each_other_through_one_seed(site):
     """All addresses that they have stored are dead."""
     await grow(site)
@@ -76,6 +80,7 @@ async def test_servers_that_have_all_moved_find_each_other_through_one_seed(site
     await grow(site)
 
 
+@pytest.mark.long
 async def test_a_removed_server_stays_out(site, monkeypatch):
     """It was removed while it was down, so at its start it does not know."""
     await grow(site)
@@ -116,6 +121,7 @@ async def test_a_server_of_another_application_is_not_added(site):
     await site.wait_whole({"n1": site.members["n1"]})
 
 
+@pytest.mark.long
 async def test_a_server_without_a_name_keeps_that_of_its_first_address(site):
     """Its directory has that name."""
     await start(site, "n1")

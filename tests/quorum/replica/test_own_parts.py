@@ -34,6 +34,7 @@ async def run_counter(name, link, founders, *, task_status, **options):
             await trio.sleep_forever()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(15))
 async def test_a_sole_founder_with_a_new_disk_rejoins(seed, nursery, autojump_clock):
     """It was the leader, so the others call it only after their election timeouts."""

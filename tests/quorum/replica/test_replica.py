@@ -334,6 +334,7 @@ async def test_a_call_without_a_majority_ends(nursery, autojump_clock):
             await question
 
 
+@pytest.mark.long
 async def test_a_watch_says_when_its_server_is_behind(nursery, autojump_clock):
     """It does not hide that it may miss changes, and goes on by itself."""
     cluster = Cluster(nursery)

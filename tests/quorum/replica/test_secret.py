@@ -55,6 +55,7 @@ async def wait_blames_secret(caplog, server, event):
     await wait_until(has_said_so)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mismatch", MISMATCHES)
 async def test_a_stranger_is_refused_and_both_ends_say_why(site, caplog, mismatch):
     """It comes as a client with each kind of request, as a joiner, and as a fellow founder."""
@@ -121,6 +122,7 @@ async def test_broken_and_stalled_handshakes_end_and_the_cluster_serves(site, mo
         assert 2 == await client.do(Counter.add, 1)
 
 
+@pytest.mark.long
 async def test_the_secret_is_replaced_without_an_outage(site):
     """After three rolling restarts, the old one is refused."""
     await site.start(*NAMES, secret=OLD)
@@ -136,6 +138,7 @@ async def test_the_secret_is_replaced_without_an_outage(site):
             await client.read(Counter.get)
 
 
+@pytest.mark.long
 async def test_a_watch_outlasts_an_outage_but_not_its_secret_or_its_client(site):
     """It raises only when waiting cannot help."""
     members = {"n1": site.members["n1"]}

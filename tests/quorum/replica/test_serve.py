@@ -40,6 +40,7 @@ def test_trio_asyncio_and_threads_start_the_same_server(environment):
         assert 3 == counter.do(Counter.add, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("directory", "place"), [("data", "first"), ("~/data", "home")])
 def test_the_directory_does_not_move_with_the_working_directory(
     environment, tmp_path, monkeypatch, directory, place

@@ -39,6 +39,7 @@ async def start_alone(site, name):
     return site.running[name].server.statistics().cluster_id
 
 
+@pytest.mark.long
 async def test_all_servers_have_the_same_join_and_one_is_initialized(site, caplog):
     """The operator learns of `init` after the first start, and runs it on too many machines."""
     await start(site, "n1", "n2")
@@ -95,6 +96,7 @@ async def test_a_server_that_others_can_reach_founds_nothing_by_itself(site):
             assert await counter.do(Counter.add, 1) == total
 
 
+@pytest.mark.long
 async def test_a_server_for_development_grows_and_stored_names_win(site):
     """Whether a server has `join` does not change its name."""
     async with serve(site, "n1", listen=None) as counter:
@@ -108,6 +110,7 @@ async def test_a_server_for_development_grows_and_stored_names_win(site):
             assert await second.do(Counter.add, 1) == 42
 
 
+@pytest.mark.long
 async def test_a_server_of_another_cluster_does_not_start(site):
     """It has once run without `join`."""
     real, stray = await start_alone(site, "n1"), await start_alone(site, "n2")
@@ -117,6 +120,7 @@ async def test_a_server_of_another_cluster_does_not_start(site):
             pytest.fail("it could grant a lock now")
 
 
+@pytest.mark.long
 async def test_a_stray_server_stops_when_its_seeds_return_and_they_go_on(site):
     """It is among their seeds too, and was the first to start after a power cut."""
     real, stray = await start_alone(site, "n1"), await start_alone(site, "n3")
@@ -136,6 +140,7 @@ async def test_a_stray_server_stops_when_its_seeds_return_and_they_go_on(site):
     await site.wait_whole(pair)
 
 
+@pytest.mark.long
 async def test_a_client_is_not_ready_while_its_own_server_is_not(site, monkeypatch):
     """Its calls succeed through the other machines."""
     await site.found()

@@ -85,6 +85,7 @@ Old = release()
 CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "new",
     [

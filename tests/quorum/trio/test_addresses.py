@@ -25,6 +25,7 @@ async def site(nursery, tmp_path):
     return Site(nursery, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("disk", ["n3", "empty"])
 async def test_a_server_moves_over_tls(site, disk):
     """Its certificate has only its name, and its peers learn its host from an encrypted stream."""
@@ -42,6 +43,7 @@ async def test_a_server_moves_over_tls(site, disk):
     await site.wait_whole(site.members | {"n3": new})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("disk", "host"), [("n3", "127.0.0.1"), ("empty", "0.0.0.0")])
 async def test_a_server_returns_at_a_new_address(site, disk, host):
     """Nobody edits `members`. The others restart meanwhile, so each time it needs a snapshot."""
@@ -57,6 +59,7 @@ async def test_a_server_returns_at_a_new_address(site, disk, host):
         await site.wait_whole(site.members | {"n3": new})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("are_swapped", [False, True])
 async def test_a_site_that_has_moved_survives_a_new_disk_and_any_server(site, are_swapped, caplog):
     """The new disk makes the leader write configurations, which must not bring old addresses."""
@@ -96,6 +99,7 @@ async def test_a_learner_that_has_moved_is_found(site):
     await site.wait_whole(site.members | {"n3": site.free[0]})
 
 
+@pytest.mark.long
 async def test_a_replaced_server_that_runs_again_takes_nothing_back(site):
     """It is at the address in `members`, and its connections are the newest."""
     await site.found()

@@ -276,6 +276,7 @@ async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, mo
         assert 0 == cluster.servers[wiped].counters().snapshots_received
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
 async def test_a_tie_replaces_nothing_until_an_operator_chooses(autojump_clock, names):
     """Nothing else shows which state is right. The servers answer meanwhile, and are not ready."""
@@ -306,6 +307,7 @@ async def expect_whole(cluster, total):
         assert "" == check(server.statistics()).why
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damaged", ["leader", "follower"])
 async def test_two_of_three_that_differ_report_it_and_the_third_decides(autojump_clock, damaged):
     """The third server is down at first. The range of entries is still known after the repair."""
@@ -336,6 +338,7 @@ async def test_the_third_server_decides_a_tie_after_the_others_have_restarted(au
         await expect_whole(cluster, 80)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_copy_of_the_leaders_state_does_not_decide_a_tie(autojump_clock, restarts):
     """The third server needs a snapshot, so it knows nothing of the right state."""
@@ -464,6 +467,7 @@ async def test_restarts_and_snapshots_raise_no_alarm(autojump_clock, caplog):
             assert server.applied_index == server.statistics().compared
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("releases", [(Old, Old, New), (Old, New, New)])
 @pytest.mark.parametrize("writer", "ac")
 @pytest.mark.usefixtures("unrepaired")
@@ -596,6 +600,7 @@ async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock,
         assert min(later - earlier for earlier, later in pairwise(known_to_be_slow)) >= 2
 
 
+@pytest.mark.long
 async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_clock, monkeypatch):
     """They are compared nevertheless."""
     calls = count()

@@ -169,6 +169,7 @@ async def fill(server, size=5_000):
     raise AssertionError("the disk never became full")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_failed_before", [False, True])
 async def test_a_server_refuses_commands_and_serves_reads_until_a_snapshot_fits(
     autojump_clock, caplog, has_failed_before
@@ -222,6 +223,7 @@ async def test_a_write_that_does_not_fit_at_all_waits_for_room(autojump_clock):
         assert await server.propose(b"") == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("are_all_full", [False, True])
 async def test_a_leader_without_room_lets_another_server_try(autojump_clock, are_all_full):
     """If none has room, all of them serve reads."""

@@ -166,6 +166,7 @@ def nothing(_: tuple[bytes, ...]) -> Any:
     """Return None, like a method that lacks its `return`."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("lines", "complaint"),
     [

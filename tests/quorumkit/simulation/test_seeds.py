@@ -107,6 +107,7 @@ def test_there_is_one_class_of_failure():
         assert package.SimulationFailed is SimulationFailed
 
 
+@pytest.mark.long
 def test_the_report_counts_runs_workloads_and_faults(simulate):
     """The names are the same in all packages."""
     counts = simulate(rest, seeds=[0, 1], seconds=10)
@@ -210,6 +211,7 @@ def test_a_crash_in_a_cleanup_hides_no_failed_assertion(simulate):
     assert re.search("Workload: AssertionError in check.*mine\n  then Cancelled ended", said)
 
 
+@pytest.mark.long
 def test_an_assertion_may_be_caught_if_the_calls_follow_its_handler(simulate):
     """The failure for a call inside the handler gives this advice."""
     calls, fault = count(), EXPECTED[simulate.func]("a fault")
@@ -245,6 +247,7 @@ def test_an_expected_error_may_be_taken_out_of_its_group(simulate):
     assert simulate(work)["completed"] > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("result", [[False], (one for one in [False]), 0])
 def test_an_outcome_passes_only_with_none_or_true(simulate, result):
     """Any other value may hide a failure, or checks that have never run."""
@@ -253,6 +256,7 @@ def test_an_outcome_passes_only_with_none_or_true(simulate, result):
     assert "must return None, True or False" in said
 
 
+@pytest.mark.long
 def test_an_outcome_that_forgets_to_await_its_check_does_not_pass(simulate):
     """The check would never run."""
 
@@ -271,6 +275,7 @@ def test_a_failure_of_pytest_gets_its_seed(simulate):
     assert re.match(r"seed 4: Failed in work, line \d+: mine", failure_of(simulate, work))
 
 
+@pytest.mark.long
 def test_an_outcome_may_be_async_and_may_return_false(simulate):
     """Neither passes unnoticed."""
 
@@ -289,6 +294,7 @@ def test_workloads_that_are_always_interrupted_have_tested_nothing(simulate):
     assert re.search("nothing was tested; the last error was TooSlowError in throw.*late", said)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("simulator", [of_quorum, of_catalog])
 def test_workloads_that_hang_are_reported_with_their_line(simulator):
     """That is a failure if none was completed, and a warning if they stop working later."""
@@ -371,6 +377,7 @@ def test_invalid_arguments_are_refused(simulate, monkeypatch):
         simulate(rest)
 
 
+@pytest.mark.long
 def test_the_environment_selects_one_seed_and_keeps_the_warnings(simulate, monkeypatch):
     """Without it the warnings that the faults cause are suppressed."""
     shown = set()

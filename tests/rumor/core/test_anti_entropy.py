@@ -267,6 +267,7 @@ def test_a_push_that_wants_all_is_answered_with_all() -> None:
     assert answer == SendReply(3, Push((record("me"), record("a"), record("x"))))
 
 
+@pytest.mark.long
 def test_thousands_of_departed_members_are_not_sent() -> None:
     """Neither a new member nor a comparison gets them; the new one would discard them."""
     bench = Bench("a", config=QUIET)

@@ -22,6 +22,7 @@ async def send(member: Watched, count: int, *, pause: float = 0.1) -> None:
         await trio.sleep(pause)
 
 
+@pytest.mark.long
 async def test_a_member_that_is_cut_off_for_two_seconds_learns_what_it_lost(autojump_clock):
     """Of 600 events the others remember 512, and no member fails meanwhile."""
     async with open_cluster() as cluster:
@@ -35,6 +36,7 @@ async def test_a_member_that_is_cut_off_for_two_seconds_learns_what_it_lost(auto
         assert [] == cem.only(Failed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "account"), [(1, (1, 0)), (20, (16, 4))])
 async def test_the_last_events_of_a_dead_sender_are_found_after_a_long_partition(
     autojump_clock, count, account

@@ -43,6 +43,7 @@ async def user_with(agent, rules):
     return agent.with_token((await create(agent, rules)).secret)
 
 
+@pytest.mark.long
 async def test_a_refusal_names_the_token_by_its_accessor_and_the_missing_permission(agent):
     """The text is Consul's, and never contains the secret."""
     token = await create(agent, READ_A)

@@ -100,6 +100,7 @@ async def permitted(registry) -> set[str]:
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["s1", "c1"])
 async def test_what_declares_nothing_needs_the_permission_of_its_feature(autojump_clock, name):
     """That is now a management token, both for the class and for the methods of an agent."""
@@ -178,6 +179,7 @@ async def test_a_query_does_not_inherit_the_openness_of_another(autojump_clock):
                 await (await grant(agent, {"notes": "read"})).read(Notes.all)
 
 
+@pytest.mark.long
 async def test_report_only_mode_never_masks_a_permission_for_tokens(autojump_clock):
     """The first missing permission is only reported, and the second one is still enforced."""
     async with protected(evolve(DENY, report_only=True)) as cluster:

@@ -25,6 +25,7 @@ def acl() -> AccessConfig:
     )
 
 
+@pytest.mark.long
 async def test_tokens_decide_who_registers_and_who_reads(agent, agents, acl, make_token):
     """A client agent checks the tokens itself."""
     client = await agents.start("c", join=[agent.address], acl=acl)
@@ -65,6 +66,7 @@ async def test_only_the_configured_names_are_accepted_from_gossip(agent, agents,
     assert () == (await root.lookup("db")).instances
 
 
+@pytest.mark.long
 async def test_the_audit_log_has_the_address_of_a_gossip_read(agent, agents, acl, tmp_path):
     """No server sees that call."""
     path = tmp_path / "audit.log"

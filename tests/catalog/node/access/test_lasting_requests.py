@@ -44,6 +44,7 @@ async def root(autojump_clock):
         yield root
 
 
+@pytest.mark.long
 @REVOCATIONS
 async def test_no_wait_returns_a_change_after_a_revocation(autojump_clock, root, revocation):
     """Each one fails, or its result is empty."""
@@ -77,6 +78,7 @@ async def test_no_wait_returns_a_change_after_a_revocation(autojump_clock, root,
     assert "s3cret" not in repr(results)
 
 
+@pytest.mark.long
 @REVOCATIONS
 @pytest.mark.parametrize("service", [Service("db"), Service("web", replication="gossip")])
 async def test_an_idle_subscription_learns_of_a_revocation(
@@ -98,6 +100,7 @@ async def test_the_later_of_two_tokens_counts(autojump_clock, root):
         await root.with_token("unknown").put("key", b"")
 
 
+@pytest.mark.long
 async def test_a_cached_lookup_follows_the_permissions(autojump_clock, root):
     """The service does not change meanwhile."""
     user, seen = root.with_token(TOKEN.secret), []

@@ -71,6 +71,7 @@ async def test_the_configured_management_token_works_from_the_start(agents, acl,
         await server.with_token(ROOT).read(Tokens.tokens)
 
 
+@pytest.mark.long
 async def test_a_reload_of_report_only_reaches_all_servers(autojump_clock, acl):
     """No server writes its own settings back."""
     async with open_cluster(clients=0, configure=lambda one: evolve(one, acl=acl)) as cluster:
@@ -81,6 +82,7 @@ async def test_a_reload_of_report_only_reaches_all_servers(autojump_clock, acl):
             await agent.put("a", b"")
 
 
+@pytest.mark.long
 async def test_the_leader_deletes_a_token_when_it_expires(autojump_clock, acl):
     """That ends its watches."""
     async with open_cluster(servers=1, configure=lambda one: evolve(one, acl=acl)) as cluster:

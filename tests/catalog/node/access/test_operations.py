@@ -30,6 +30,7 @@ from tests.catalog.node.access.conftest import QUICK, ROOT, create
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("remote", [True, False])
 async def test_a_subscription_gets_nothing_after_a_revocation(agent, remote):
     """Its call was permitted when it arrived."""
@@ -113,6 +114,7 @@ async def test_a_bootstrap_is_reset_by_a_file_of_the_leader(agents, tmp_path):
     assert not file.exists()
 
 
+@pytest.mark.long
 async def test_the_health_of_servers_can_be_read_without_a_leader(agents, acl, eventually):
     """Operators need it most then."""
     first = await agents.start_server("s1", bootstrap_expect=2, acl=acl)

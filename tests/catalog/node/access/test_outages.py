@@ -73,6 +73,7 @@ async def is_healthy(cluster) -> bool:
     return bool((await user(cluster, "s1", ROOT).lookup("web")).instances)
 
 
+@pytest.mark.long
 async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster, autojump_clock):
     """The agent removes it, and a heartbeat with a new token brings it back."""
     token = await create(cluster, WRITE_WEB, "first")
@@ -89,6 +90,7 @@ async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster, autojump
     assert not await is_healthy(cluster)
 
 
+@pytest.mark.long
 async def test_the_token_of_the_agent_may_end_too(cluster, autojump_clock):
     """The tokens of the service and of its deregistration are enough."""
     await create(cluster, WRITE_WEB | READ_NODES, "web")
@@ -101,6 +103,7 @@ async def test_the_token_of_the_agent_may_end_too(cluster, autojump_clock):
     assert not await is_healthy(cluster)
 
 
+@pytest.mark.long
 async def test_a_deleted_token_registers_nothing_new(cluster, autojump_clock):
     """The client agent still has it in its cache, and must not use another token instead."""
     token = await create(cluster, WRITE_WEB, "old")
@@ -114,6 +117,7 @@ async def test_a_deleted_token_registers_nothing_new(cluster, autojump_clock):
     assert not await is_healthy(cluster)
 
 
+@pytest.mark.long
 async def test_a_deleted_token_registers_nothing_after_a_failed_write(
     autojump_clock, cluster, monkeypatch
 ):
@@ -131,6 +135,7 @@ async def test_a_deleted_token_registers_nothing_after_a_failed_write(
     assert not await is_healthy(cluster)
 
 
+@pytest.mark.long
 async def test_an_agent_remembers_what_the_servers_have_accepted(autojump_clock, cluster):
     """So it may write that service with its own token also after a restart."""
     await create(cluster, WRITE_WEB, "web")
@@ -141,6 +146,7 @@ async def test_an_agent_remembers_what_the_servers_have_accepted(autojump_clock,
     assert restarted.registrations["web"].accepted
 
 
+@pytest.mark.long
 async def test_a_block_deregisters_after_its_token_has_ended(autojump_clock, cluster):
     """The token can remove nothing else."""
     token = await create(cluster, WRITE_WEB, "old")
@@ -153,6 +159,7 @@ async def test_a_block_deregisters_after_its_token_has_ended(autojump_clock, clu
     assert not await is_healthy(cluster)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("idle", [1.0, 600.0], ids=["idle", "in-use"])
 async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
     cluster, monkeypatch, idle, autojump_clock
@@ -168,6 +175,7 @@ async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
         await user(cluster, "c1", "old").call(Registrar.services)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["deleted", "expired", "expired but not yet deleted"])
 async def test_a_stream_from_a_server_ends_with_its_token(
     cluster, autojump_clock, monkeypatch, end
@@ -212,6 +220,7 @@ async def test_a_server_that_has_not_caught_up_reports_no_permissions(
             await agent.node.access.caller("new")
 
 
+@pytest.mark.long
 async def test_known_tokens_go_on_while_no_server_answers(autojump_clock, cluster):
     """All others are refused, but not as unknown."""
     for secret in ("seen", "unseen"):
@@ -227,6 +236,7 @@ async def test_known_tokens_go_on_while_no_server_answers(autojump_clock, cluste
         await user(cluster, "c1", "unseen").call(AgentStatus.inspect)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "acl", [AccessConfig(enabled=True, initial_management=ROOT, agent_recovery="mend")]
 )
@@ -245,6 +255,7 @@ async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autoj
         await cluster.nodes["c1"].call(Registrar.hold, "web", "1")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["deregistered", "killed"])
 async def test_an_owner_whose_token_has_ended_gets_its_service_back(autojump_clock, cluster, end):
     """After a rollback the catalog has the port of the old release, and not the dead one."""

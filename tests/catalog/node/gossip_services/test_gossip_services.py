@@ -123,6 +123,7 @@ async def test_kept_services_are_published_again_after_a_restart(agents, tmp_pat
     await finds(bob, "kept")
 
 
+@pytest.mark.long
 async def test_results_have_both_kinds_and_the_log_has_only_one(mixed):
     """A subscription that began at the servers goes on with changes of both kinds."""
     server, x, y = mixed

@@ -28,6 +28,7 @@ async def pair(cluster):
     return [cluster.nodes[name] for name in ("c1", "c2")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_asked", [False, True])
 async def test_a_former_gossip_service_is_not_reported_as_empty(
     cluster, pair, has_asked, autojump_clock
@@ -74,6 +75,7 @@ async def test_a_subscriber_sees_the_last_instance_go_without_servers(
         assert () == web.view.instances
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "query",
     [(Lookups.lookup, "web"), (Lookups.services,), (Lookups.nodes,), (Lookups.checks, None)],

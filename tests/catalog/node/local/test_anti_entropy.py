@@ -165,6 +165,7 @@ async def test_a_heartbeat_needs_its_check(registrar, autojump_clock):
         await registrar.heartbeat(ANYONE, "web")
 
 
+@pytest.mark.long
 async def test_an_oversized_batch_is_split(autojump_clock):
     """Together these services with the largest allowed metadata exceed a message of Raft."""
     meta = {str(number): "x" * META_VALUE_CHARS_MAX for number in range(64)}

@@ -54,6 +54,7 @@ async def server(nursery):
     return f"127.0.0.1:{listener.socket.getsockname()[1]}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("path", "status", "says"),
     [

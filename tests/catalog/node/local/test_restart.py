@@ -11,6 +11,7 @@ from catalog import Service, Status, TtlCheck
 from catalog._node.local.persistence import REGISTRATIONS
 
 
+@pytest.mark.long
 async def test_a_restart_keeps_services_passing_and_locks_held(agents):
     """The service has just reported, and its TTL is ten minutes."""
     gossip = rumor.Config()  # the usual one, by which a node does not fail within a second
@@ -48,6 +49,7 @@ async def test_a_node_may_start_in_maintenance_mode(agents):
     assert 1 == len((await agent.lookup("web")).instances)
 
 
+@pytest.mark.long
 async def test_the_maintenance_of_a_start_outlasts_a_restart(agents, eventually):
     """It is saved although nothing else changes."""
     settings = {"server": True, "bootstrap_expect": 1, "data_dir": agents.directory / "s"}
@@ -62,6 +64,7 @@ async def test_the_maintenance_of_a_start_outlasts_a_restart(agents, eventually)
     assert ["new disks"] == [state.notes for state in instance.node_checks]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("token", ["", "secret"])
 async def test_a_program_registers_its_service_again(agents, eventually, token):
     """The agent has no data directory, but the service stays in the catalog meanwhile."""
@@ -97,6 +100,7 @@ async def test_maintenance_of_a_configured_service_survives_a_restart(agents):
     assert not (await agent.lookup("web")).instances
 
 
+@pytest.mark.long
 async def test_a_token_does_not_make_the_agent_keep_its_own_services(agents):
     """The agent's own process registers them again, with or without `with_token`."""
     agent = await agents.start_server("s", bootstrap_expect=1)

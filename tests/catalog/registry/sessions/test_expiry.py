@@ -27,6 +27,7 @@ async def test_sessions_that_come_one_right_after_the_other_all_expire(autojump_
         assert () == await node.sessions()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("servers", [1, 3], ids=["outage", "election"])
 async def test_a_session_outlasts_the_time_without_a_leader(autojump_clock, servers):
     """Its owner can renew it and still has its lock, although it could not for three TTLs."""

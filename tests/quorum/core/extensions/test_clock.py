@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from quorum._config import Config, Tuning, tuned
 from quorum._core.effects import Persist
 from quorum._core.events import PeerStopped, Received, Recovered
@@ -74,6 +76,7 @@ def test_an_idle_leader_writes_its_time_only_if_asked(make_group):
     assert 14.5 <= last_stamp(stamping, "b")
 
 
+@pytest.mark.long
 def test_an_idle_leader_writes_ever_more_rarely_until_the_next_command(make_group):
     """A restart loses at most 5 s and half of the time since a command, and at most ten minutes."""
     config = tuned(Config.wan(), stamp_interval=5.0)
