@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partialmethod
+
 import pytest
 import trio
 from attrs import evolve
@@ -67,6 +69,7 @@ async def test_a_command_is_applied_once_if_the_leader_dies_with_its_answer(
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_an_outage_says_truthfully_what_is_in_doubt(autojump_clock):
     """Only the command that the last leader has appended may have been written.
 
@@ -84,6 +87,7 @@ async def test_an_outage_says_truthfully_what_is_in_doubt(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_a_command_ends_at_a_leader_that_never_steps_down(autojump_clock):
     """Raft's own timeout is the only one."""
 
@@ -101,6 +105,7 @@ async def test_a_command_ends_at_a_leader_that_never_steps_down(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_the_first_commands_of_an_outage_do_not_wait_for_each_other(autojump_clock):
     """Only one caller at a time opens the session, but all of them learn the reason."""
 
@@ -117,12 +122,15 @@ async def test_the_first_commands_of_an_outage_do_not_wait_for_each_other(autoju
         cluster.heal()
 
 
-async def test_a_session_that_has_expired_is_replaced(autojump_clock):
+async def test_a_session_that_has_expired_is_replaced(autojump_clock, monkeypatch):
     """The servers have forgotten it, and the command is still applied once."""
+    sessions = quorum.lowlevel.Sessions  # few, because a test cluster checks all after each entry
+    monkeypatch.setattr(sessions, "__init__", partialmethod(sessions.__init__, sessions_max=20))
     async with open_cluster(Jobs, servers=1) as cluster:
         node, raft = cluster.nodes["c1"], cluster.nodes["s1"].raft
         await node.do(Jobs.add)
-        await raft.propose_many([*map(open_request, range(1, 10_001))])
+        await raft.propose_many([*map(open_request, range(1, 22))])
+        assert 1 == (await raft.propose(open_request(1)))[0], "the oldest sessions must have ended"
 
         assert 2 == await node.do(Jobs.add)
 
@@ -137,6 +145,7 @@ async def test_each_entry_has_a_fresh_context(autojump_clock):
         assert before == await node.do(Jobs.third)
 
 
+@pytest.mark.long
 async def test_what_is_too_large_reaches_the_subscriber_and_the_caller():
     """Other subscriptions go on, and the caller learns that its command was applied."""
     async with alone() as node, connect(node.address, Jobs) as client:
@@ -163,6 +172,7 @@ async def test_a_query_can_refuse():
             assert ("closed", True) == (raised.value.code, isinstance(raised.value, CatalogError))
 
 
+@pytest.mark.long
 async def test_the_leaders_work_sees_all_writes_after_a_restart(autojump_clock):
     """Work that writes a default if there is no row does not take the log for empty."""
     seen = []
@@ -183,6 +193,7 @@ async def test_the_leaders_work_sees_all_writes_after_a_restart(autojump_clock):
     assert {1} == set(seen)
 
 
+@pytest.mark.long
 async def test_the_leaders_work_ends_with_its_term(autojump_clock):
     """Work that never returns runs only on the present leader."""
     working = set()
@@ -205,6 +216,7 @@ async def test_the_leaders_work_ends_with_its_term(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.long
 async def test_refused_work_is_repeated_less_and_less_often(autojump_clock):
     """Each attempt may cost a log entry."""
     attempts = []

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 import pytest
 import trio
 
-from quorum import aio, blocking
+from quorum import Config, aio, blocking
 from quorum.batteries import LeaseLost, Lock, Queue, hold, lead, leading, wait_item
 from quorum.batteries import _election as election
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
@@ -26,7 +26,8 @@ in_both_loops = pytest.mark.parametrize(
 
 def alone():
     storage = MemoryStorage(members=Members(voters=("ann",)))
-    return {"storage": storage, "links": MemoryNetwork().link("ann")}
+    config = Config(campaign_at_start=True)
+    return {"storage": storage, "links": MemoryNetwork().link("ann"), "config": config}
 
 
 def failures(caplog):
@@ -239,6 +240,7 @@ def test_a_thread_leads_until_its_token_has_ended(error, logged, caplog, short_p
     assert "lease_lost" not in {one.event for one in caplog.records}
 
 
+@pytest.mark.long
 async def test_a_cancelled_job_keeps_the_lock_until_it_has_ended(autojump_clock):
     """Its last step takes several leases, as that of a thread may. Its token has ended at once."""
     events: list[object] = []

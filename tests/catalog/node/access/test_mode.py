@@ -91,6 +91,7 @@ async def test_a_server_is_not_ready_before_access_control_is_on(agents, acl, mo
     assert await server.is_ready()
 
 
+@pytest.mark.long
 async def test_a_reload_of_report_only_reaches_all_servers(autojump_clock, acl):
     """No server writes its own settings back."""
     async with open_cluster(clients=0, configure=lambda one: evolve(one, acl=acl)) as cluster:
@@ -101,6 +102,7 @@ async def test_a_reload_of_report_only_reaches_all_servers(autojump_clock, acl):
             await agent.put("a", b"")
 
 
+@pytest.mark.long
 async def test_the_leader_deletes_a_token_when_it_expires(autojump_clock, acl):
     """That ends its watches."""
     async with open_cluster(servers=1, configure=lambda one: evolve(one, acl=acl)) as cluster:
