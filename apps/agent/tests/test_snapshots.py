@@ -56,6 +56,16 @@ def test_an_archive_has_the_checksums_that_consul_verifies():
     assert [f"{sha256(data).hexdigest()}  {name}" for name, data in files.items()] == sums
 
 
+def test_an_archive_ends_right_after_its_end_mark():
+    """`consul snapshot save` refuses an archive with anything after the two empty blocks."""
+    data = gzip.decompress(archived(2, pack()))
+    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+        last = archive.getmembers()[-1]
+
+    assert last.size <= 512
+    assert bytes(2 * 512) == data[last.offset_data + 512 :]
+
+
 @pytest.mark.parametrize(
     ("spoil", "says"),
     [

@@ -5,6 +5,7 @@ The HTTP interface returns the archive, and both that interface and the command 
 
 from __future__ import annotations
 
+import gzip
 import json
 import secrets
 import tarfile
@@ -24,6 +25,8 @@ from quorum.errors import StorageError
 GZIP_MARK: Final = b"\x1f\x8b"
 GZIP_BITS: Final = 16 + zlib.MAX_WBITS
 """Tells `zlib` to read the format of gzip."""
+END_MARK_BYTES: Final = 2 * 512
+"""A tar archive ends with two empty blocks."""
 STATE_FILE: Final = "state.bin"
 """The name of the backup file in an archive."""
 COUNTED: Final = {
@@ -48,12 +51,14 @@ def archived(index: int, data: bytes) -> bytes:
     files = {"meta.json": json.dumps(about).encode(), STATE_FILE: data}
     sums = "".join(f"{sha256(content).hexdigest()}  {name}\n" for name, content in files.items())
     target = BytesIO()
-    with tarfile.open(fileobj=target, mode="w:gz", compresslevel=6) as archive:
+    with tarfile.open(fileobj=target, mode="w") as archive:
         for name, content in (files | {"SHA256SUMS": sums.encode()}).items():
             entry = tarfile.TarInfo(name)
             entry.size, entry.mode = len(content), 0o600
             archive.addfile(entry, BytesIO(content))
-    return target.getvalue()
+        end = target.tell() + END_MARK_BYTES
+    target.truncate(end)  # Consul's command refuses the padding that `tarfile` adds after the mark
+    return gzip.compress(target.getbuffer(), compresslevel=6)
 
 
 def describe(data: bytes) -> dict[str, Any]:
