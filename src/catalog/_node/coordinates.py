@@ -1,14 +1,15 @@
 """Writes the network coordinate of this node to the catalog.
 
 The time between two updates grows with the number of agents, so that all of them together stay
-below a rate, as in Consul. Small changes are not sent.
+below a rate, as in Consul. Each measurement moves a coordinate a little, and each update costs
+every server a sync. So only large moves are sent at once, and the pauses between small ones double.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from logging import DEBUG
-from math import dist
+from math import dist, inf
 from random import Random
 from typing import Final
 
@@ -26,6 +27,10 @@ RATE_MAX: Final = 64.0
 """Updates per second of all agents together."""
 MOVED_SECONDS: Final = 0.0001
 """Smaller changes, in seconds, are not sent."""
+JUMPED_SECONDS: Final = 0.005
+"""Larger changes, in seconds, are sent at once."""
+PAUSE_SECONDS_MAX: Final = 3600.0
+"""The longest time for which a change between those two sizes waits."""
 
 
 async def send_coordinates(
@@ -33,20 +38,23 @@ async def send_coordinates(
 ) -> None:
     """Send the coordinate when it has changed, until cancelled. `servers` has the agent's token."""
     sent: Coordinate | None = None
+    pause, due = UPDATE_SECONDS, -inf
     while True:
         least = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
         await trio.sleep(least * random.uniform(0.75, 1.25))
         here = Coordinate.of(gossip.name, gossip.coordinate)
-        if sent is None or _has_moved(sent, here):
+        threshold = MOVED_SECONDS if trio.current_time() >= due else JUMPED_SECONDS
+        if sent is None or _moved_by(sent, here) > threshold:
             try:
                 await servers().do(Coordinates.update, (here,))
             except CatalogError as error:
                 text = "the coordinate of this node was not updated: %(error)s"
                 log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
             else:
-                sent = here
+                sent, due = here, trio.current_time() + pause
+                pause = min(2 * pause, PAUSE_SECONDS_MAX)
 
 
-def _has_moved(one: Coordinate, two: Coordinate) -> bool:
+def _moved_by(one: Coordinate, two: Coordinate) -> float:
     distance = dist(one.vector, two.vector) + abs(one.height - two.height)
-    return distance + abs(one.adjustment - two.adjustment) > MOVED_SECONDS
+    return distance + abs(one.adjustment - two.adjustment)

@@ -1,7 +1,7 @@
 """The files in which an agent keeps its registrations and the results of its checks.
 
     data_dir/registrations    replaced, and synced to the disk, before the catalog is changed
-    data_dir/checks           replaced every few seconds if there are new results
+    data_dir/checks           replaced every few seconds if a status changed or a TTL was renewed
 
 So services that were registered are there again after a crash, and services that were deregistered
 are not. Both files hold what other processes registered. The agent's own process registers its
@@ -13,7 +13,9 @@ until the next probe. Results older than `RESULT_SECONDS` are ignored, except th
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cache
 from hashlib import blake2b
 from logging import DEBUG, WARNING
@@ -43,8 +45,10 @@ MAGIC: Final = b"catalog registrations 2\n"
 DIGEST_BYTES: Final = 16
 SAVE_SECONDS: Final = 5.0
 """Time between two writes of check results; after a crash they may be this much older."""
-RESULT_SECONDS: Final = 60.0
-"""The longest downtime of an agent after which its probe results still count."""
+CONFIRM_SECONDS: Final = 30.0
+"""Time after which an agent notes on its disk that its unchanged results still hold."""
+RESULT_SECONDS: Final = 60.0 + CONFIRM_SECONDS
+"""Probe results count for so long after that, and so after each downtime of less than a minute."""
 
 
 @frozen
@@ -123,16 +127,10 @@ class RegistrationFiles:
         write_durably(self.path, body, mode=0o600)
         self.saved = saved
 
-    def save_results(self, results: Mapping[str, CheckResult] | None) -> None:
-        """Replace the results of checks, without a sync; `None`: they are the same as before.
-
-        A failure is only logged.
-        """
+    def save_results(self, results: Mapping[str, CheckResult]) -> None:
+        """Replace the results of checks, without a sync. A failure is only logged."""
         path = self._results
         try:
-            if results is None:
-                path.touch()  # the agent still runs
-                return
             path.parent.mkdir(parents=True, exist_ok=True)
             temporary = path.with_suffix(".new")
             temporary.write_bytes(_sealed(_encoded(Results(time(), tuple(results.items())))))
@@ -140,6 +138,11 @@ class RegistrationFiles:
         except OSError as error:
             text = "the results of checks cannot be saved: %(error)s"
             log_event(WARNING, "checks_not_saved", text, error=str(error))
+
+    def confirm_results(self) -> None:
+        """Note that the saved results still hold. If that fails, they only end sooner."""
+        with suppress(OSError):
+            os.utime(self._results)
 
     def load_results(self) -> dict[str, CheckResult]:
         """Return the results that still count; none if the file is missing or damaged."""

@@ -148,8 +148,8 @@ class LocalState:
         self.redefined: dict[str, None] = {}
         """IDs of checks that were added, removed or redefined; the reader removes them. TTL
         checks are left out, because the agent does not run them."""
-        self.reported = False
-        """True if a check had a result; the reader resets it."""
+        self.has_new_results = False
+        """True if a status has changed or a TTL was renewed; the reader resets it."""
         self._owners: dict[str, str] = {GOSSIP_CHECK: NODE}
         """The registration of each check, by check ID."""
         self._deadlines = Deadlines(self._deadline_of)
@@ -403,8 +403,10 @@ class LocalState:
             NotRegistered: there is no such check.
 
         """
-        changed = self.run(check_id).observe(status, output, now=now)
-        self.reported = True
+        run = self.run(check_id)
+        changed = run.observe(status, output, now=now)
+        if changed or run.expires_at < inf:
+            self.has_new_results = True
         if changed:
             self._status_changed(check_id)
         return changed
@@ -484,6 +486,11 @@ class LocalState:
     def forget_results(self) -> None:
         """Let new checks begin without the results from before the restart."""
         self._results = {}
+
+    @property
+    def has_checks(self) -> bool:
+        """True if any check is registered."""
+        return any(one.runs for one in self.registrations.values())
 
     def results(self, *, now: float) -> dict[str, CheckResult]:
         """Return the last result of each check, with the seconds for which it is still valid."""

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from math import inf
 
 import trio
 
-from catalog._node.local.persistence import SAVE_SECONDS, RegistrationFiles
+from catalog._node.local.persistence import CONFIRM_SECONDS, SAVE_SECONDS, RegistrationFiles
 from catalog._node.local.registrations import LocalState
 from catalog.errors import CatalogError
 
@@ -51,15 +52,19 @@ class Saver:
 
     async def run(self) -> None:
         """Save the results of checks, and changes that nobody waits for, until cancelled."""
-        local, files = self.local, self.files
+        local, files, confirmed = self.local, self.files, -inf
         try:
             while files is not None:
                 with suppress(CatalogError):  # the next request that changes something reports it
                     await self.save()
                 await trio.sleep(SAVE_SECONDS)
-                results = local.results(now=trio.current_time()) if local.reported else None
-                local.reported = False
-                await trio.to_thread.run_sync(files.save_results, results)
+                now = trio.current_time()
+                if local.has_new_results:
+                    local.has_new_results, confirmed = False, now
+                    await trio.to_thread.run_sync(files.save_results, local.results(now=now))
+                elif now >= confirmed + CONFIRM_SECONDS and local.has_checks:
+                    confirmed = now
+                    await trio.to_thread.run_sync(files.confirm_results)
         finally:
             if self.files is not None:
                 self.files.save_results(self.local.results(now=trio.current_time()))
