@@ -23,7 +23,7 @@ from catalog._cluster.reports import HealthReport, PeersReport
 from catalog._cluster.status import AgentStatus
 from catalog._config.agent import AgentConfig
 from catalog._config.autopilot import ActiveAutopilotConfig
-from catalog._port.connections import Connections
+from catalog._port.connections import NO_SERVER, Connections
 from catalog._port.offers import call_of, offered
 from catalog.errors import Indeterminate, NoLeader, NoServers, ServersNeeded, Unavailable
 from quorumkit._addresses import Address
@@ -34,7 +34,6 @@ T = TypeVar("T")
 
 PAUSE_SECONDS: Final = (0.02, 0.25)
 """The first and the longest pause before all servers are asked again."""
-NO_SERVER: Final = "no server is known: check that this agent has joined its cluster"
 
 
 class Operator:

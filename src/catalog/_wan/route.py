@@ -22,7 +22,7 @@ from catalog._cluster.members import KnownAgents
 from catalog._cluster.wan_names import wan_name
 from catalog._config.agent import AgentConfig
 from catalog._members import KeyAction, KeysReport
-from catalog._port.connections import Connections
+from catalog._port.connections import NO_SERVER, Connections
 from catalog._port.network import REGISTRY, join_streams
 from catalog._port.offers import AgentCall, call_of, offered
 from catalog._wan.pool import Pool
@@ -176,7 +176,7 @@ class Wan:
         self, connections: Connections, addresses: list[Address], there: str
     ) -> trio.abc.Stream:
         if not addresses:
-            raise NoServers("no server is known: check that this agent has joined its cluster")
+            raise NoServers(NO_SERVER)
         self._turn += 1
         return await connections.open_stream(
             addresses[self._turn % len(addresses)], REGISTRY, there
