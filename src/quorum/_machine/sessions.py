@@ -273,10 +273,6 @@ class Sessions(StateMachine):
         other._sessions = OrderedDict((key, each.copy()) for key, each in self._sessions.items())  # noqa: SLF001 - of this class
         return other
 
-    def is_loading(self) -> bool:
-        """See `StateMachine.is_loading`."""
-        return self.machine.is_loading()
-
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, skipping duplicates; return a result for each."""
         results: Sequence[Any]

@@ -116,14 +116,6 @@ class StateMachine(ABC):
         """
         return None
 
-    def is_loading(self) -> bool:
-        """Return True while commands load a new state in pieces, when a snapshot would be wasted.
-
-        Meanwhile a snapshot is only due when the log reaches `Config.snapshot_bytes`. The event
-        loop calls this, even for a machine that is `in_thread`.
-        """
-        return False
-
     # Releases and recovery.
 
     def upgrade(self, version: int) -> None:

@@ -13,7 +13,6 @@ from typing import Final
 import trio
 
 from quorum._core.events import SnapshotRequested
-from quorum._machine.state_machine import StateMachine
 from quorum._trio.inbox import Inbox
 
 REPLAY_SECONDS_MIN: Final = 1.0
@@ -38,9 +37,9 @@ last snapshot took.
 class SnapshotSchedule:
     """Compares the cost of the log with that of a snapshot, for one server."""
 
-    def __init__(self, machine: StateMachine, inbox: Inbox, turn: Callable[[], int]) -> None:
+    def __init__(self, inbox: Inbox, turn: Callable[[], int]) -> None:
         """`turn` returns the number of servers that take their snapshots before this one."""
-        self._machine, self._inbox, self._turn = machine, inbox, turn
+        self._inbox, self._turn = inbox, turn
         self._replay_seconds = 0.0
         self._snapshot_seconds = 0.0
         self._began: float | None = None
@@ -84,4 +83,4 @@ class SnapshotSchedule:
     def _is_due(self) -> bool:
         limit = max(REPLAY_SECONDS_MIN, REPLAY_SNAPSHOTS * self._snapshot_seconds)
         is_under_way = self._is_requested or self._began is not None
-        return self._replay_seconds >= limit and not (is_under_way or self._machine.is_loading())
+        return self._replay_seconds >= limit and not is_under_way

@@ -81,7 +81,7 @@ class SnapshotTaker:
         self._offloader = offloader
         self._inbox = inbox
         self._counters = counters
-        self.schedule = SnapshotSchedule(host.machine, inbox, turn)
+        self.schedule = SnapshotSchedule(inbox, turn)
         self._closed = False
         self.why_not_saved = ""
         """See `Statistics.why_not_saved`."""

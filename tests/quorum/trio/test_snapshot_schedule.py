@@ -28,7 +28,7 @@ class Slow(CommandMachine):
     def __init__(self) -> None:
         self.snapshot_seconds = 0.0
         self.taken: list[float] = []
-        self.loads = self.fails = False
+        self.fails = False
 
     def command(self, entry: Entry) -> None:
         """Let the time pass."""
@@ -48,10 +48,6 @@ class Slow(CommandMachine):
     def migrate(self, version: int) -> None:
         """Take longer than a restart should."""
         spend(2)
-
-    def is_loading(self) -> bool:
-        """The test decides."""
-        return self.loads
 
 
 def spend(seconds: float) -> None:
@@ -105,15 +101,6 @@ async def test_expensive_snapshots_are_rare(autojump_clock):
         assert [1] == await apply(1.1)
         assert [1] == await apply(5.9)
         assert [2] == await apply(0.2)
-
-
-async def test_no_snapshot_is_taken_while_a_state_is_loaded(autojump_clock):
-    """One follows at the end."""
-    async with running() as (apply, (machine,)):
-        machine.loads = True
-        assert [0] == await apply(2, 2)
-        machine.loads = False
-        assert [1] == await apply(0)
 
 
 async def test_a_snapshot_that_fails_keeps_its_pause(autojump_clock):
