@@ -140,7 +140,7 @@ async def test_a_slow_migration_causes_a_snapshot(autojump_clock):
 async def test_entries_during_a_snapshot_cause_the_next_one(autojump_clock):
     """No further entry is needed for that."""
     requests: Any = Mock(Inbox)
-    schedule = snapshot_schedule.SnapshotSchedule(Slow(), requests, lambda: 0)
+    schedule = snapshot_schedule.SnapshotSchedule(requests, lambda: 0)
     schedule.begun()
     schedule.applied(1, 2.0)
     schedule.ended(is_saved=True)
