@@ -92,7 +92,7 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
             elif peer.snapshot:
                 text = (
                     "drops entries that a follower needs after its snapshot, so it needs another "
-                    "one: raise snapshot_rate, or raise snapshot_bytes above 256 MiB"
+                    "one: raise snapshot_bytes above 256 MiB"
                 )
                 state.warn("catch_up_failed", text)
     return keep

@@ -6,7 +6,7 @@
 
 When a transfer breaks off, the receiver keeps what it has on its disk, and the next one from the
 same sender with the same mark resumes there; the digest (SHA-256) makes sure that both mean the
-same bytes. An optional rate limit leaves bandwidth for log replication.
+same bytes.
 
 Each end holds only a few chunks in memory. The receiver keeps at most one interrupted transfer on
 its disk.
@@ -47,8 +47,6 @@ STALL_MAX = 30.0
 SAVE_MAX = 120.0
 """Seconds that the receiver may take to make the snapshot durable."""
 
-RATE_MIN = 1024
-"""The lowest allowed rate limit, in bytes per second."""
 
 _DIGEST_BYTES = sha256().digest_size
 
@@ -106,27 +104,19 @@ async def send(
     message: InstallSnapshot,
     snapshot: StoredSnapshot,
     *,
-    rate: float | None = None,
     receipt_wait: trio.CancelScope | None = None,
 ) -> None:
     """Send what the receiver does not have, and wait for the receipt; raise if it does not come.
 
-    `rate` is in bytes per second, at least `RATE_MIN`; None: as fast as it goes. Cancelling
-    `receipt_wait` ends the wait for the receipt, but not the sending.
+    Cancelling `receipt_wait` ends the wait for the receipt, but not the sending.
     """
     total = snapshot.size
     await stream.send_all(frame(encode(message)))
     start = await _agreed_start(stream, reader, snapshot)
-    # A chunk takes a second at most, so that the receiver sees progress however slow it is.
-    step = CHUNK_BYTES_MAX if rate is None else min(CHUNK_BYTES_MAX, int(rate))
-    due = trio.current_time()
-    for offset in range(start, max(total, 1), step):
-        piece = await snapshot.read(offset, step)
+    for offset in range(start, max(total, 1), CHUNK_BYTES_MAX):
+        piece = await snapshot.read(offset, CHUNK_BYTES_MAX)
         with _fail_after(STALL_MAX, "the receiver has stopped reading"):
             await stream.send_all(frame(encode_chunk(SnapshotChunk(offset, total, piece))))
-        if rate is not None:
-            due = max(due, trio.current_time() - 1) + len(piece) / rate
-            await trio.sleep_until(due)
     bodies: list[bytes] = []
     with _fail_after(SAVE_MAX, "no receipt came"), receipt_wait or trio.CancelScope():
         bodies = await read_bodies(stream, reader)

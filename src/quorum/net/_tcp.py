@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from logging import DEBUG, INFO, WARNING
-from math import inf
 from pathlib import Path
 from random import Random
 from time import monotonic
@@ -107,8 +106,6 @@ class TcpLinks(FindsCluster):
         tls: with it both ends of each connection prove their names, and the traffic is encrypted.
             Either all servers use it, or none.
         secret, secret_file: used instead of `tls`; as for `serve`, with the same variables.
-        snapshot_rate: bytes per second at which each snapshot is sent; None: no limit. If it is too
-            low, the log grows faster than a follower catches up.
         bootstrap_wait: seconds for which a server with an empty disk that is the only founding
             member waits for calls of its former cluster. None: two election timeouts and half a
             second, or no time on port 0, which no other server can know.
@@ -118,7 +115,7 @@ class TcpLinks(FindsCluster):
         random: varies the pauses between attempts to connect.
 
     Raises:
-        ConfigError: an address, the rate or the sizes cannot be used.
+        ConfigError: an address or the sizes cannot be used.
 
     """
 
@@ -134,7 +131,6 @@ class TcpLinks(FindsCluster):
         tls: Tls | None = None,
         secret: str | None = None,
         secret_file: str | Path | None = None,
-        snapshot_rate: float | None = None,
         bootstrap_wait: float | None = None,
         await_founders: bool = False,
         random: Random | None = None,
@@ -143,7 +139,7 @@ class TcpLinks(FindsCluster):
             raise ConfigError("TcpLinks needs either `listen` or a `listener`")
         if isinstance(listen, str):
             raise ConfigError(f"listen={listen!r} must be a host and a port: ('10.0.0.1', 7000)")
-        _check_limits(config, snapshot_rate, bootstrap_wait)
+        _check_limits(config, bootstrap_wait)
         try:
             if listen is not None:
                 check_address(*listen)
@@ -189,7 +185,6 @@ class TcpLinks(FindsCluster):
         self._accepted = trio.CapacityLimiter(CONNECTIONS_MAX)
         self._refusals = Outage()
         self._snapshots = 0
-        self._snapshot_rate = snapshot_rate
         self._resume_cache = transfer.ResumeCache()
 
     @property
@@ -274,9 +269,8 @@ class TcpLinks(FindsCluster):
             addresses, server_id = addresses + peer.candidates(process), process.server_id
         stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT, addresses, server_id)
         try:
-            rate, wait = self._snapshot_rate, trio.CancelScope()
-            peer.receipt_wait = wait
-            await transfer.send(stream, reader, message, snapshot, rate=rate, receipt_wait=wait)
+            peer.receipt_wait = wait = trio.CancelScope()
+            await transfer.send(stream, reader, message, snapshot, receipt_wait=wait)
         except trio.BrokenResourceError as error:
             raise ConnectionError("the connection broke") from error
         finally:
@@ -603,14 +597,7 @@ class TcpLinks(FindsCluster):
         return stream, hello, reader
 
 
-def _check_limits(
-    config: Config, snapshot_rate: float | None, bootstrap_wait: float | None
-) -> None:
-    if snapshot_rate is not None and not transfer.RATE_MIN <= snapshot_rate < inf:
-        raise ConfigError(
-            f"snapshot_rate is {snapshot_rate} bytes per second, must be at least "
-            f"{transfer.RATE_MIN}, or None"
-        )
+def _check_limits(config: Config, bootstrap_wait: float | None) -> None:
     if bootstrap_wait is not None and not bootstrap_wait >= 0:
         raise ConfigError(f"bootstrap_wait is {bootstrap_wait} s, must not be negative")
     if frame_bytes_max(config) == FRAME_BYTES_MAX:

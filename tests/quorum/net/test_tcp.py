@@ -600,22 +600,6 @@ def test_only_one_partial_snapshot_is_kept():
     assert None is resume_cache.take("ann", MARK)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("rate", "size"), [(1024, 200 << 10), (10e6, 50 << 20)])
-async def test_a_transfer_can_be_rate_limited(autojump_clock, nursery, rate, size):
-    """A rate-limited transfer does not count as stalled."""
-    ours, theirs = trio.testing.memory_stream_pair()
-    mailbox, snapshot = Mailbox(), bytes(size)
-    nursery.start_soon(
-        transfer.receive, theirs, FrameReader(), "ann", mailbox, transfer.ResumeCache()
-    )
-    began = trio.current_time()
-    message = InstallSnapshot(3, 9, MARK)
-    await transfer.send(ours, FrameReader(), message, MemorySnapshot(snapshot), rate=rate)
-    assert pytest.approx(size / rate, rel=0.01) == trio.current_time() - began
-    assert [("ann", message, snapshot)] == mailbox.snapshots
-
-
 async def test_a_handshake_works_byte_by_byte(nursery, pair):
     """The handshake does not depend on how the stream is split."""
     ours, theirs = pair
@@ -673,9 +657,6 @@ def test_settings_that_cannot_work_are_refused():
         TcpLinks("ann", "test", listen=("127.0.0.1", 70000))
     with pytest.raises(ConfigError, match="not host:port"):
         TcpLinks("ann", "test", listen=("127.0.0.1", 0), addresses={"bob": "10.0.0.2"})
-    for rate in (0, 1023, float("nan"), float("inf")):
-        with pytest.raises(ConfigError, match="snapshot_rate"):
-            TcpLinks("ann", "test", listen=("127.0.0.1", 0), snapshot_rate=rate)
     huge = tuned(Config(), command_bytes_max=1 << 30, uncommitted_bytes_max=1 << 30)
     with pytest.raises(ConfigError, match="within a frame"):
         TcpLinks("ann", "test", listen=("127.0.0.1", 0), config=huge)
@@ -749,6 +730,10 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
     def drafts():
         return [path.name for path in (tmp_path / laggard).iterdir() if path.suffix == ".new"]
 
+    async def add_and_stall(received, data):
+        await received.data.write(data)
+        await trio.sleep_forever()
+
     with trio.fail_after(30):
         leader = await cluster.leader()
         laggard = cluster.followers(leader)[0].id
@@ -757,12 +742,11 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
         for command in commands:
             await leader.propose(command)
         await wait_until(lambda: leader.statistics().snapshot_index > 0)
-        leader_link = cluster.links[leader.id]
-        leader_link._snapshot_rate = 1_000_000.0  # slowly: it takes four seconds
-        await start_over_tcp(cluster, addresses, laggard)
-        await wait_until(drafts)
-        await cluster.stop(laggard)
-        leader_link._snapshot_rate = None
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(transfer.Partial, "add", add_and_stall)
+            await start_over_tcp(cluster, addresses, laggard)
+            await wait_until(drafts)
+            await cluster.stop(laggard)
         assert [] == drafts()
         await start_over_tcp(cluster, addresses, laggard)
         assert commands == await cluster.agree()
