@@ -52,11 +52,11 @@ class Readiness:
     """How the state differs from that of other servers; empty if it is not known to."""
 
 
-def check(statistics: Statistics, *, behind_max: int = BEHIND_MAX) -> Readiness:
+def check(statistics: Statistics) -> Readiness:
     """Return whether a server has a leader, its vote, a working disk and nearly all entries."""
     behind = statistics.cluster_commit - statistics.applied
     return Readiness(
-        ready=not (why := _problem(statistics, behind, behind_max)),
+        ready=not (why := _problem(statistics, behind)),
         why=why,
         server=statistics.id,
         role=statistics.role.value,
@@ -68,7 +68,7 @@ def check(statistics: Statistics, *, behind_max: int = BEHIND_MAX) -> Readiness:
     )
 
 
-def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
+def _problem(statistics: Statistics, behind: int) -> str:
     if statistics.removed:
         return "this server was removed from the cluster"
     if statistics.stalled:
@@ -86,8 +86,8 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
         return _why_no_leader(statistics)
     if not statistics.caught_up:
         return f"receiving the state: {behind} entries behind"
-    if behind > behind_max and not statistics.keeps_up:
-        return f"catching up: {behind} entries behind, {behind_max} are allowed"
+    if behind > BEHIND_MAX and not statistics.keeps_up:
+        return f"catching up: {behind} entries behind, {BEHIND_MAX} are allowed"
     members = statistics.members
     is_joining = statistics.promotes_learners or statistics.id in members.joining
     is_observer = statistics.id in members.learners and not is_joining

@@ -20,6 +20,7 @@ from quorum.errors import (
     Stopped,
     Unavailable,
 )
+from quorumkit import _backoff as backoff
 from quorumkit._errors import reason_of
 
 T = TypeVar("T")
@@ -106,10 +107,7 @@ async def within(seconds: float, attempt: Callable[[], Awaitable[T]]) -> T:
 
 def pauses(random: Random) -> Iterator[float]:
     """Yield the seconds to wait between attempts, without end: doubling, and varied at random."""
-    pause = BACKOFF_MIN
-    while True:
-        yield pause * random.uniform(0.5, 1.0)
-        pause = min(2 * pause, BACKOFF_MAX)
+    return backoff.pauses(BACKOFF_MIN, BACKOFF_MAX, random)
 
 
 def unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> ProposalError:
