@@ -22,7 +22,7 @@ from attrs import define, evolve, field
 
 from quorum import Config
 from quorum.testing import LINK_CHECKS
-from quorum.testing._link_cluster import NAMES, LinkCluster
+from quorum.testing._link_cluster import LinkCluster
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 BusLink = runpy.run_path(str(EXAMPLES / "bus_link.py"))["BusLink"]
@@ -128,8 +128,7 @@ async def test_the_link_works_on_mosquitto(check, mqtt_link):
 async def test_a_cluster_outlives_its_broker(broker, mqtt_link, nursery):
     """The servers connect and subscribe again by themselves."""
     cluster = LinkCluster(mqtt_link, Config(), nursery)
-    for name in NAMES:
-        await cluster.start(name)
+    await cluster.start()
     await cluster.write()
 
     broker.kill()

@@ -56,7 +56,7 @@ from quorum.errors import ProtocolError, StorageError
 from quorum.net._link import Link
 from quorum.storage import IncomingSnapshot
 from quorum.storage._memory_storage import MemoryIncoming, MemorySnapshot
-from quorum.testing._link_cluster import NAMES, LinkCluster, LinkFactory, expecting, introduce
+from quorum.testing._link_cluster import LinkCluster, LinkFactory, expecting, introduce
 
 DEFAULTS = Config()
 SLOW_ATTEMPTS = 3
@@ -323,8 +323,7 @@ async def carries_a_cluster(make: LinkFactory, config: Config = DEFAULTS) -> Non
     """Real servers go through a restart, a catch-up from the log, a snapshot and a new disk."""
     async with trio.open_nursery() as nursery:
         cluster = LinkCluster(make, evolve(config, tail_entries=0), nursery)
-        for name in NAMES:
-            await cluster.start(name)
+        await cluster.start()
         leader = await cluster.write()
         await cluster.converge("three servers to found a cluster")
 
@@ -334,8 +333,8 @@ async def carries_a_cluster(make: LinkFactory, config: Config = DEFAULTS) -> Non
         await cluster.start(leader)
         await cluster.converge("a restarted server to catch up from the log")
 
-        for each in cluster.running.values():
-            await each.server.take_snapshot()
+        for server in cluster.servers.values():
+            await server.take_snapshot()
         leader = await cluster.write()
         await cluster.stop(leader)
         del cluster.storages[leader]

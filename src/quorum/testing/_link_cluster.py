@@ -7,15 +7,13 @@ from contextlib import contextmanager, suppress
 from typing import TypeAlias
 
 import trio
-from attrs import define, field
 
 from quorum._config import Config
-from quorum._core.messages import Entry, Members, NodeId
-from quorum._machine.state_machine import CommandMachine
-from quorum._trio.server import Server, open_server
+from quorum._core.messages import Entries, Members, NodeId
+from quorum._machine.state_machine import StateMachine
 from quorum.errors import QuorumError
 from quorum.net._link import Link
-from quorum.storage._memory_storage import MemoryStorage
+from quorum.testing._cluster import Cluster
 
 LinkFactory: TypeAlias = Callable[[NodeId], Link]
 """A function that makes the link of the named server."""
@@ -45,15 +43,16 @@ def introduce(links: Mapping[NodeId, Link]) -> None:
                 other.learn(name, address)
 
 
-class Lines(CommandMachine):
+class Lines(StateMachine):
     """The set of all commands, so that a repeated one does no harm."""
 
     def __init__(self) -> None:
         self.lines: set[bytes] = set()
 
-    def command(self, entry: Entry) -> None:
-        """See `CommandMachine.command`."""
-        self.lines.add(entry.payload)
+    def apply(self, entries: Entries) -> list[None]:
+        """See `StateMachine.apply`."""
+        self.lines.update(entries.payloads)
+        return [None] * len(entries)
 
     def snapshot(self) -> bytes:
         """See `StateMachine.snapshot`."""
@@ -64,68 +63,42 @@ class Lines(CommandMachine):
         self.lines = set(snapshot.splitlines())
 
 
-@define
-class Running:
-    """A server with its parts."""
-
-    server: Server
-    machine: Lines
-    link: Link
-    stop: trio.Event = field(factory=trio.Event)
-    stopped: trio.Event = field(factory=trio.Event)
-
-
-@define
-class LinkCluster:
+class LinkCluster(Cluster[Lines]):
     """Three servers with storages in memory, which get a new link at each start."""
 
-    make: LinkFactory
-    config: Config
-    nursery: trio.Nursery
-    storages: dict[NodeId, MemoryStorage] = field(factory=dict)
-    running: dict[NodeId, Running] = field(factory=dict)
-    written: set[bytes] = field(factory=set)
+    def __init__(self, make: LinkFactory, config: Config, nursery: trio.Nursery) -> None:
+        super().__init__(nursery, Lines, Members(NAMES), config, make_link=make)
+        self._written: set[bytes] = set()
 
-    async def start(self, name: NodeId) -> None:
-        """Start a server, with an empty storage if it has none."""
-        self.running[name] = await self.nursery.start(self._run, name)
-        introduce({name: each.link for name, each in self.running.items()})
+    async def start(self, *names: NodeId, members: Members | None = None) -> None:
+        """See `Cluster.start`. The running servers learn each other's addresses."""
+        await super().start(*names, members=members)
+        introduce({name: self.links[name] for name in self.servers})
 
-    async def _run(self, name: NodeId, *, task_status: trio.TaskStatus[Running]) -> None:
-        storage = self.storages.setdefault(name, MemoryStorage(members=Members(NAMES)))
-        machine, link, config = Lines(), self.make(name), self.config
-        async with open_server(name, machine, storage=storage, links=link, config=config) as server:
-            running = Running(server, machine, link)
-            task_status.started(running)
-            await running.stop.wait()
-        running.stopped.set()
-
-    async def stop(self, name: NodeId) -> None:
-        """Stop a server, which hands nothing over."""
-        running = self.running.pop(name)
-        running.stop.set()
-        await running.stopped.wait()
+    def failed(self, name: NodeId, error: Exception) -> None:  # noqa: ARG002 - as in the base class
+        """Let the error of a server end the check."""
+        raise error
 
     async def write(self, size: int = 1) -> NodeId:
         """Commit a new command of this size, and return the leader."""
-        command = (b"%d" % len(self.written)).ljust(size)
-        self.written.add(command)
+        command = (b"%d" % len(self._written)).ljust(size)
+        self._written.add(command)
         with expecting(f"a leader that commits a command of {len(command)} bytes", self.config):
             while True:
-                for name, running in self.running.items():
-                    if running.server.is_leader:
+                for name, server in self.servers.items():
+                    if server.is_leader:
                         with suppress(QuorumError):
-                            await running.server.propose(command)
+                            await server.propose(command)
                             return name
                 await trio.sleep(self.config.heartbeat)
 
     async def converge(self, what: str) -> None:
         """Wait until each server has all commands, and each knows that all three can vote."""
         with expecting(what, self.config):
-            while not all(map(self._is_complete, self.running.values())):  # noqa: ASYNC110 - no event
+            while not all(map(self._is_complete, self.servers)):  # noqa: ASYNC110 - no event
                 await trio.sleep(self.config.heartbeat)
 
-    def _is_complete(self, running: Running) -> bool:
-        now = running.server.statistics()
+    def _is_complete(self, name: NodeId) -> bool:
+        now = self.servers[name].statistics()
         all_vote = now.vote_counts and len(now.members.server_ids) == len(NAMES)
-        return all_vote and running.machine.lines == self.written
+        return all_vote and self.machines[name].lines == self._written
