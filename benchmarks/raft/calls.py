@@ -38,7 +38,7 @@ from attrs import evolve, frozen
 from benchmarks.raft import store
 from benchmarks.raft.cluster import OURS, go_peer, python_peer
 from benchmarks.show import finish, parser_for, spread
-from quorum._bench.cluster import START_SECONDS, Program, open_cluster
+from quorum._bench.cluster import START_SECONDS, Cluster, Program, open_cluster
 from quorum._bench.show import (
     Bars,
     Columns,
@@ -240,6 +240,21 @@ async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> list[
     return rows
 
 
+async def measure_clients(cluster: Cluster, cmd: str, c: int, **fields: object) -> dict[str, Any]:
+    """Run one caller in each of `c` clients, which are given the servers in turn.
+
+    They stand for the workers of a web server, whose calls cannot share a batch. The result has the
+    sum of their rates, and the medians of their latencies.
+    """
+    nodes = cluster.nodes
+    clients = [await cluster.client_of(nodes[n % len(nodes)], n) for n in range(c)]
+    for client in clients:
+        await client.tell(cmd=cmd, c=1, **fields)
+    results = [await client.hear("result") for client in clients]
+    latencies = {key: median(one[key] for one in results) for key in ("p50_ms", "p99_ms")}
+    return {"ops_s": sum(one["ops_s"] for one in results), **latencies}
+
+
 async def measure_side(
     route: Route, side: Side, options: argparse.Namespace, progress: Progress
 ) -> list[Runs]:
@@ -259,7 +274,7 @@ async def measure_side(
             await cluster.leader.ask("handle", size=PROPOSAL_BYTES)
         run: Callable[..., Awaitable[dict[str, Any]]] = partial(cluster.measure, at=side.at)
         if side.at == "clients":
-            run = cluster.measure_clients
+            run = partial(measure_clients, cluster)
         for callers in route.callers(options):
             progress.step(f"{side.program.name}: {route.name}, {callers_text(callers)}")
             results.append([await run(c=callers, **loop) for _ in range(options.runs)])

@@ -22,7 +22,6 @@ import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from statistics import median
 from typing import Any, Final
 
 import trio
@@ -159,9 +158,9 @@ class Cluster:
             return self.leader
         if place == "follower":
             return next(node for node in self.nodes if node is not self.leader)
-        return await self._client(self.leader, 0)
+        return await self.client_of(self.leader, 0)
 
-    async def _client(self, server: Node, number: int) -> Node:
+    async def client_of(self, server: Node, number: int) -> Node:
         """Start a client unless it runs. The event `role` may name an address for clients."""
         if (server, number) not in self._clients:
             role = await server.ask("role")
@@ -185,19 +184,6 @@ class Cluster:
         used = sum(one.cpu() for one in self.nodes) - before
         result = await node.hear("result")
         return {**result, "cpu_ms_per_op": used * 1e3 / max(1, result["ops"])}
-
-    async def measure_clients(self, cmd: str, c: int, **fields: object) -> dict[str, Any]:
-        """Run one caller in each of `c` clients, which are given the servers in turn.
-
-        They stand for the workers of a web server, whose calls cannot share a batch. The result has
-        the sum of their rates, and the medians of their latencies.
-        """
-        clients = [await self._client(self.nodes[n % len(self.nodes)], n) for n in range(c)]
-        for client in clients:
-            await client.tell(cmd=cmd, c=1, **fields)
-        results = [await client.hear("result") for client in clients]
-        latencies = {key: median(one[key] for one in results) for key in ("p50_ms", "p99_ms")}
-        return {"ops_s": sum(one["ops_s"] for one in results), **latencies}
 
 
 @asynccontextmanager
