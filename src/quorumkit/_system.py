@@ -360,16 +360,6 @@ def end_process_group(pid: int, *, force: bool) -> None:
             os.kill(pid, signal.SIGTERM)
 
 
-def memory_bytes() -> tuple[int, int]:
-    """Return the total and the available memory of the machine; 0 if the system does not say."""
-
-    def setting(name: str) -> int:
-        return os.sysconf(name) if name in getattr(os, "sysconf_names", ()) else 0
-
-    page = setting("SC_PAGE_SIZE")
-    return page * setting("SC_PHYS_PAGES"), page * setting("SC_AVPHYS_PAGES")
-
-
 def require_trio(package: str) -> None:
     """Raise `RuntimeError` outside trio, and name the modules for asyncio and for threads."""
     if not trio.lowlevel.in_trio_run():
@@ -392,7 +382,7 @@ def explain_failed_start(error: BaseException) -> BaseException:
     return error
 
 
-def require_real_threads(alternative: str = "reach a catalog agent through its HTTP API") -> None:
+def require_real_threads() -> None:
     """Raise `RuntimeError` if gevent or eventlet has replaced the modules that trio runs on."""
     for library, module, is_patched, parts in (
         ("gevent", "gevent.monkey", "is_module_patched", ("select", "socket", "threading")),
@@ -401,7 +391,8 @@ def require_real_threads(alternative: str = "reach a catalog agent through its H
         if module in sys.modules and any(map(getattr(sys.modules[module], is_patched), parts)):
             raise RuntimeError(
                 f"{library} has patched this process, and trio cannot run in it. Use real threads, "
-                f"such as gunicorn's `--worker-class gthread`, or {alternative}"
+                "such as gunicorn's `--worker-class gthread`, or reach a catalog agent through its "
+                "HTTP API"
             )
 
 

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from types import MappingProxyType
 
 import trio
+from attrs import asdict
 
 from quorumkit._addresses import address_list
 from rumor._core.effects import (
@@ -311,4 +312,4 @@ class Agent(Driver):
 
     def statistics(self) -> AgentStatistics:
         """Return numbers of members, work and traffic."""
-        return self._datagrams.traffic.statistics(self._swim.statistics())
+        return AgentStatistics(swim=self._swim.statistics(), **asdict(self._datagrams.traffic))
