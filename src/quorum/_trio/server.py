@@ -686,6 +686,23 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     return loop
 
 
+def _start_duties(server: Server, nursery: trio.Nursery) -> None:
+    """Start the tasks that look after a server beside its loop."""
+    loop = loop_of(server)
+    seconds = max(NO_LEADER_SECONDS_MIN, 10 * loop.config.election_timeout)
+    nursery.start_soon(_warn_without_leader, server, seconds)
+    if expiry := certificate_expiry(server):
+        nursery.start_soon(expiry.run, partial(_log_expiry, server.id))
+    if isinstance(loop.links, TcpLinks):
+        keep = partial(keep_address, loop, loop.links.announcer, nursery)
+        nursery.start_soon(loop.supervise, keep)
+    nursery.start_soon(loop.supervise, partial(keep_differences, loop))
+    nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
+    folder = loop.storage.state_directory and loop.storage.state_directory.parent
+    resume = partial(loop.full_disk.run, folder, server.transfer_leadership)
+    nursery.start_soon(loop.supervise, resume)
+
+
 @asynccontextmanager
 async def open_server(
     id: NodeId,
@@ -727,19 +744,8 @@ async def open_server(
             try:
                 with switching_often_in_thread(), trio.CancelScope() as block:
                     await loop.start(nursery, stop=block.cancel)
-                    seconds = max(NO_LEADER_SECONDS_MIN, 10 * config.election_timeout)
                     server = Server(loop)
-                    nursery.start_soon(_warn_without_leader, server, seconds)
-                    if expiry := certificate_expiry(server):
-                        nursery.start_soon(expiry.run, partial(_log_expiry, id))
-                    if isinstance(links, TcpLinks):
-                        keep = partial(keep_address, loop, links.announcer, nursery)
-                        nursery.start_soon(loop.supervise, keep)
-                    nursery.start_soon(loop.supervise, partial(keep_differences, loop))
-                    nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
-                    folder = storage.state_directory and storage.state_directory.parent
-                    resume = partial(loop.full_disk.run, folder, server.transfer_leadership)
-                    nursery.start_soon(loop.supervise, resume)
+                    _start_duties(server, nursery)
                     yield server
             except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
                 problem = error
