@@ -47,7 +47,6 @@ STALL_MAX = 30.0
 SAVE_MAX = 120.0
 """Seconds that the receiver may take to make the snapshot durable."""
 
-
 _DIGEST_BYTES = sha256().digest_size
 
 
