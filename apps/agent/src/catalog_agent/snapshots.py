@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import gzip
 import json
+import logging
 import secrets
 import tarfile
 import zlib
+from contextlib import suppress
 from hashlib import sha256
 from io import BytesIO
 from tempfile import TemporaryDirectory
@@ -17,11 +19,15 @@ from typing import Any, Final
 
 import trio
 
-from catalog import BaseCatalog, Indeterminate, ProtocolError, Unavailable
+from catalog import BaseCatalog, Indeterminate, PermissionDenied, ProtocolError, Unavailable
 from catalog_agent.features.restores import CHUNK_BYTES, RESTORE_BYTES_MAX, Restores
 from quorum.backup import Backup
 from quorum.errors import StorageError
 
+log = logging.getLogger("catalog")
+
+LOAD_SECONDS_MAX: Final = 300.0
+"""The time for which a restore waits for servers that answer nobody, because they load it."""
 GZIP_MARK: Final = b"\x1f\x8b"
 GZIP_BITS: Final = 16 + zlib.MAX_WBITS
 """Tells `zlib` to read the format of gzip."""
@@ -89,17 +95,36 @@ async def restore(catalog: BaseCatalog, data: bytes) -> int:
     Raises:
         ProtocolError: the file is not a snapshot, or damaged; nothing was sent.
         Refused: the servers could not read it; nothing was restored.
+        Indeterminate: the servers have not said whether they have restored it.
 
     """
     packed = await trio.to_thread.run_sync(lambda: zlib.compress(unpack(data), level=1))
     upload = secrets.token_hex(8)
     *first, last = (packed[at : at + CHUNK_BYTES] for at in range(0, len(packed), CHUNK_BYTES))
+    before = await catalog.read(Restores.last)
     try:
         for number, chunk in enumerate(first):
             await catalog.do(Restores.add, upload, number, chunk, is_last=False)
     except Indeterminate as error:
         raise Unavailable("a part of the backup was not acknowledged: begin again") from error
-    return await catalog.do(Restores.add, upload, len(first), last, is_last=True)
+    try:
+        return await catalog.do(Restores.add, upload, len(first), last, is_last=True)
+    except Indeterminate:  # loading a large snapshot takes longer than a call waits
+        if (index := await _wait_for_last_restore(catalog)) > before:
+            return index
+        raise
+
+
+async def _wait_for_last_restore(catalog: BaseCatalog) -> int:
+    """Return the index of the last restore when the servers answer again; 0 if they do not say."""
+    log.warning("waiting up to %.0f s for the servers to load the snapshot", LOAD_SECONDS_MAX)
+    # The snapshot may lack the token that has restored it.
+    with trio.move_on_after(LOAD_SECONDS_MAX), suppress(PermissionDenied):
+        while True:
+            with suppress(Unavailable):
+                return await catalog.read(Restores.last)
+            await trio.sleep(1)
+    return 0
 
 
 def _checked(data: bytes) -> Backup:

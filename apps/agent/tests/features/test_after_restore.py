@@ -117,9 +117,38 @@ async def test_only_the_last_chunk_leaves_a_restore_in_doubt(store, backup):
     async def do(*_args, **_kwargs):
         raise Indeterminate("no answer")
 
-    catalog: Any = SimpleNamespace(do=do)
+    async def read(query):
+        return store.read(query)
+
+    catalog: Any = SimpleNamespace(do=do, read=read)
     store.do(Keys.put, "large", Random(1).randbytes(CHUNK_BYTES))
     with pytest.raises(Unavailable, match="was not acknowledged: begin again"):
         await restore(catalog, backup_of(store))
     with pytest.raises(Indeterminate):
         await restore(catalog, backup)
+
+
+@pytest.mark.parametrize(("seconds", "is_in_doubt"), [(290, False), (310, True)])
+async def test_a_restore_waits_for_servers_that_load_a_large_snapshot(
+    autojump_clock, store, backup, seconds, is_in_doubt
+):
+    """They answer nobody meanwhile. With 100,000 instances, each restore used to end in doubt."""
+    busy_until = 0.0
+
+    async def do(command, *args, **kwargs):
+        nonlocal busy_until
+        store.do(command, *args, **kwargs)
+        busy_until = trio.current_time() + seconds
+        raise Indeterminate("no answer")
+
+    async def read(query):
+        if trio.current_time() < busy_until:
+            raise Unavailable("no answer")
+        return store.read(query)
+
+    catalog: Any = SimpleNamespace(do=do, read=read)
+    if is_in_doubt:
+        with pytest.raises(Indeterminate):
+            await restore(catalog, backup)
+    else:
+        assert await restore(catalog, backup) == store.read(Restores.last) > 0
