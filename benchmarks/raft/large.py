@@ -48,7 +48,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--instances", type=int, default=100_000, help=f"in units of {PER_NODE}")
     options = parser.parse_args(argv)
     if options.quick:
-        options.numbers, options.records, options.instances = 1000, 300, PER_NODE
+        options.numbers, options.records, options.instances = 1000, 300, WRITERS * PER_NODE
     parts: list[Callable[[Progress], Rows]] = []
     if options.what != "registry":
         parts += [partial(object_rows, one, vars(options)[one]) for one in ("numbers", "records")]
@@ -175,7 +175,8 @@ def catch_up(cluster: agents.Cluster, node: agents.Node) -> None:
     """Write a key, and wait until a follower answers a stale read of it from its own copy."""
     key = f"kv/mark-{time.monotonic_ns()}"
     cluster.wait("a write", partial(cluster.ask, cluster.leader, key, 1))
-    index = cluster.ask(cluster.leader, key)[0]["ModifyIndex"]
+    # A key's index would not do: ours counts calls, and several calls can share an entry.
+    index = int(cluster.ask(cluster.leader, "agent/self")["Stats"]["raft"]["applied_index"])
 
     def has_applied() -> bool:
         """A server that has just started passes even stale reads on to the leader."""
