@@ -18,6 +18,7 @@ from catalog._callers import HIDDEN, WRITE, Access, Caller, Need
 from catalog._registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog._unchecked import evolve_unchecked
 from catalog.limits import check_name, check_names, check_number, check_text, clip, seconds, strings
+from quorum import Immutable
 
 NAME: Final = re.compile(r"(builtin/)?[A-Za-z0-9_-]{1,128}")
 """Names of policies and roles, as in Consul."""
@@ -203,7 +204,7 @@ class ResolvedToken:
 
 
 @frozen
-class Bearer:
+class Bearer(Immutable):
     """All that is needed to decide about the calls of one token, in one data centre."""
 
     accessor: str

@@ -270,6 +270,15 @@ async def test_an_explanation_names_rule_and_policy(agent):
         await agent.read(Tokens.resolve, bearer.accessor)
 
 
+async def test_a_server_does_not_copy_the_rules_of_a_token_for_each_request(agent):
+    """It resolves the token twice for each read, so a large policy made all reads slow."""
+    user = await user_with(agent, READ_A)
+    first, second = [dict((await user.read(Tokens.resolve)).policies) for _ in range(2)]
+
+    assert first
+    assert all(rules is second[name] for name, rules in first.items())
+
+
 async def test_key_permissions_do_not_allow_writing_tokens(agent, make_token):
     """The permission to write keys says nothing about tokens."""
     secret = await make_token(agent, {"key_prefix": {"": {"policy": "write"}}})
