@@ -1,0 +1,61 @@
+"""The library version, and every behaviour of our replicated code that depends on it.
+
+Batteries, the registry and our encodings are code that the log replays. If a release of quorumkit
+changed what that code does, old and new servers would diverge during a rolling upgrade. So a
+cluster has a *library version*, which rises at one log entry once all members support it (see
+`quorum._calls.releases`). Until then, a new release behaves exactly like the old one. The library
+version is independent of the application's version, which `@migration` raises.
+
+To change what a logged command stores, returns or raises, or what a digest contains, name the new
+behaviour below, and keep the old one in the other branch:
+
+    if SORTED_DIGESTS.is_active():
+        ...
+
+A fix that takes effect before a command is logged, or only in queries, needs no entry here. Never
+use `@migration` in the library: its counter belongs to the application.
+
+| library version | introduced by |
+|---|---|
+| 1 | quorumkit 0.6 |
+| 2 | quorumkit 0.7 |
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+
+from attrs import frozen
+
+OLDEST_LIBRARY_VERSION: Final = 1
+"""The version of a log or a snapshot that records none."""
+
+NEWEST_LIBRARY_VERSION: Final = 2
+"""The highest version that this release supports."""
+
+LIBRARY_VERSION: Final = ContextVar("library_version", default=NEWEST_LIBRARY_VERSION)
+"""The cluster's version, while a server works on its state. A plain unit test gets the newest."""
+
+
+@frozen
+class Behaviour:
+    """A change to replicated code, which takes effect at a library version."""
+
+    since: int
+
+    def is_active(self) -> bool:
+        """Return whether the running command, query, digest or snapshot uses this behaviour."""
+        return LIBRARY_VERSION.get() >= self.since
+
+
+# Tables and encodings.
+
+SORTED_DIGESTS: Final = Behaviour(since=2)
+"""A digest lists the rows of a table in key order. Before, it used their insertion order."""
+
+# The registry: access control.
+
+# The registry: services, keys, sessions and kept rows.
+
+# Other batteries.
