@@ -15,9 +15,10 @@ from quorum._objects.object_snapshot import plain_fields
 from quorum._objects.replicated_object import Replicated
 from quorum._trio.backup_file import check_backup, open_backup
 from quorum._trio.recovery import begin_recovery
-from quorum.errors import StorageError
+from quorum.errors import MachineTooOld, StorageError
 from quorum.storage import Storage
 from quorum.storage._disk import Disk
+from quorumkit._behaviours import LIBRARY_VERSION
 
 __all__ = ["Backup", "restore"]
 
@@ -48,10 +49,16 @@ class Backup:
     def load(self, initial: S, *, version: int = 1) -> S:
         """Return the saved object, with the class of `initial`, migrated up to `version`.
 
-        Raises `MachineTooOld` if this class would lose values.
+        Raises `MachineTooOld` if this class would lose values. In a command, it also does so if the
+        backup has a newer library version than the cluster.
         """
         machine = Replicated(initial)
         machine.restore(self._state)
+        if machine.library_version > LIBRARY_VERSION.get():
+            raise MachineTooOld(
+                f"the backup has library version {machine.library_version}, which this cluster "
+                f"does not use yet: upgrade quorumkit on all servers first"
+            )
         for due in range(self.version + 1, version + 1):
             machine.migrate(due)
         return machine.state

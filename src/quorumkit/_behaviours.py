@@ -23,10 +23,13 @@ use `@migration` in the library: its counter belongs to the application.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from attrs import frozen
+
+R = TypeVar("R")
 
 OLDEST_LIBRARY_VERSION: Final = 1
 """The version of a log or a snapshot that records none."""
@@ -36,6 +39,17 @@ NEWEST_LIBRARY_VERSION: Final = 2
 
 LIBRARY_VERSION: Final = ContextVar("library_version", default=NEWEST_LIBRARY_VERSION)
 """The cluster's version, while a server works on its state. A plain unit test gets the newest."""
+
+
+def run_at_library_version(
+    version: int, function: Callable[..., R], /, *args: Any, **kwargs: Any
+) -> R:
+    """Call a function with the behaviours of this library version."""
+    token = LIBRARY_VERSION.set(version)
+    try:
+        return function(*args, **kwargs)
+    finally:
+        LIBRARY_VERSION.reset(token)
 
 
 @frozen
@@ -53,6 +67,9 @@ class Behaviour:
 
 SORTED_DIGESTS: Final = Behaviour(since=2)
 """A digest lists the rows of a table in key order. Before, it used their insertion order."""
+
+NEWER_BACKUPS: Final = Behaviour(since=2)
+"""A command can load a backup of library version 2, as the agent's restore does. 0.6 refuses it."""
 
 # The registry: access control.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from quorum import Moment
 from quorum._calls.batches import Batches, CallBatch, QueuedCall
 from quorum._machine.sessions import Sessions
+from quorum._objects.object_snapshot import Header
 from quorum._remote.answers import Answers
 from quorum.lowlevel import Replicated
 from tests.sabotage.api import Procedure
@@ -50,7 +51,7 @@ def moment_shared(patch):
 @broken(Named(MOMENTS + "numbers_grow_through_the_upgrade_a_snapshot_and_a_recovery"))
 def number_not_in_snapshots(patch):
     """A restarted server gives out numbers again."""
-    patch.setattr("quorum._objects.replicated_object.with_number", lambda _, data: data)
+    patch.setattr("quorum._objects.replicated_object.Header", lambda version, _: Header(version, 0))
 
 
 @broken(Named(TESTS + "a_read_does_not_join_a_barrier_that_is_under_way"))

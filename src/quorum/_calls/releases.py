@@ -4,6 +4,10 @@ A *release* is one version of the user's class, with the schemas of its commands
 reports its version and a digest of its schemas to the leader. When all reports equal the leader's
 own, the leader switches the cluster to that version, and records the schemas in the log.
 
+The digest also covers the newest library version that the server supports (see
+`quorumkit._behaviours`). So an upgrade of quorumkit is a release like any other, and the entry that
+records the schemas raises the library version too.
+
 A new cluster cannot wait for that, because its first command needs schemas. If its first servers
 (the founders) run different releases, only the oldest release is understood by all. So the founder
 with that release gets the leadership, and records its schemas: see `defer_to_oldest_founder`.
@@ -21,6 +25,7 @@ import trio
 from quorum._log import log_event
 from quorum._objects.commands import NotUpgraded
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
+from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 
 if TYPE_CHECKING:
     from quorum._objects.replicated_object import Replicated, Write
@@ -36,7 +41,7 @@ WAIT_SECONDS: Final = 2.0
 """How long a call that needs a newer release waits, in case the leader is about to activate it."""
 
 OWN_ELECTION_SECONDS: Final = 30.0
-"""How long the only server of a cluster delays its start until it leads, and so can migrate."""
+"""How long the only server of a cluster delays its start until it leads, and so can upgrade."""
 
 POLL_SECONDS: Final = 0.02
 """Seconds between two checks during these waits."""
@@ -119,10 +124,16 @@ async def encode_call(
     return machine.encode_call(*call)
 
 
-def _migrates_alone(server: Server, machine: Replicated[Any]) -> bool:
-    """Return whether stored values need a migration, and there is no other server to wait for."""
-    is_due = machine.active < machine.version and not machine.is_new
-    return is_due and tuple(server.statistics().members.everyone) == (server.id,)
+def _is_activated(machine: Replicated[Any]) -> bool:
+    """Return whether the cluster uses the version, the schemas and the library of this release."""
+    return machine.is_active and machine.library_version == NEWEST_LIBRARY_VERSION
+
+
+def _upgrades_alone(server: Server, machine: Replicated[Any]) -> bool:
+    """Return whether the stored state is of an older version, and this is the only server."""
+    is_older = machine.active < machine.version or machine.library_version < NEWEST_LIBRARY_VERSION
+    is_alone = tuple(server.statistics().members.everyone) == (server.id,)
+    return is_older and is_alone and not machine.is_new
 
 
 async def activate_release(
@@ -138,7 +149,7 @@ async def activate_release(
     never finds the state unconverted, and makes no write that the migration would then overwrite.
     """
     has_failed = False
-    if _migrates_alone(server, machine):
+    if _upgrades_alone(server, machine):
         with suppress(QuorumError), trio.move_on_after(OWN_ELECTION_SECONDS):
             await server.wait_leader()
         has_failed = await _try_to_activate(server, machine, migrate=True)
@@ -146,7 +157,7 @@ async def activate_release(
     while True:
         is_awaited = _awaits_founding(machine) and not has_failed
         await trio.sleep(POLL_SECONDS if is_awaited else RELEASE_SECONDS)
-        if server.is_leader and not (machine.is_active and machine.number):
+        if server.is_leader and not _is_activated(machine):
             has_failed |= await _try_to_activate(server, machine, migrate=not has_failed)
 
 
@@ -171,11 +182,15 @@ async def _attempt(server: Server, machine: Replicated[Any], *, migrate: bool) -
         await defer_to_oldest_founder(server)
     is_agreed = may_activate_release(server, founding=founding)
     if is_agreed and migrate and machine.active < machine.version:
-        if not machine.number:  # first, so that the migrations get a `Moment`
+        if founding:  # first, so that a new cluster never runs at an old library version
+            await server.propose(machine.encode_library_version(with_schema=False))
+        elif not machine.number:  # first, so that the migrations get a `Moment`
             await server.propose(machine.encode_numbering())
         await server._upgrade(machine.version, founding=founding)  # noqa: SLF001 - of this package
-    # A cluster without any schema records ours even without agreement. Otherwise the first command
-    # might come from a newer release, and record a schema that older servers do not understand.
-    is_due = is_agreed and machine.active == machine.version
-    if (is_due and not (machine.is_active and machine.number)) or machine.schema is None:
-        await server.propose(machine.encode_schema(numbering=is_agreed))
+    is_due = machine.active == machine.version and not _is_activated(machine)
+    if is_agreed and (is_due or machine.schema is None):
+        await server.propose(machine.encode_library_version(with_schema=True))
+    elif machine.schema is None:
+        # A cluster without any schema records ours even without agreement. Otherwise the first
+        # command might come from a newer release, and record a schema that older servers lack.
+        await server.propose(machine.encode_schema())

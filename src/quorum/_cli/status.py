@@ -6,8 +6,11 @@ One address is enough, because that server names the others. Each server answers
 this also works without a leader. A release is the version of the class, and a checksum of its types
 and code: servers with the same files, or the same `__release__`, show the same one.
 
+Below the table is the library version: the version of quorumkit's own replicated code that the
+cluster uses. It rises by itself once all members support a newer one.
+
 The last line says how many servers the cluster can lose now. Only voters count that are ready, and
-that reach each other. That line goes to standard error, so a script reads only the table.
+that reach each other. These lines go to standard error, so a script reads only the table.
 
 The exit status is 0 if all members are ready, 1 if one is not or cannot save its state, and 2 for
 invalid arguments.
@@ -27,6 +30,7 @@ from quorum._core.messages import Members, NodeId
 from quorum._remote.core.cluster import KnownCluster
 from quorum._remote.core.connection import Greeting
 from quorum._remote.greetings import Answers, greet_all
+from quorum._remote.protocol import NO_RELEASE
 from quorum.errors import QuorumError, Unavailable
 from quorumkit._addresses import address_list, format_address
 
@@ -45,20 +49,42 @@ def add_arguments(parser: ArgumentParser) -> None:
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        members, rows = trio.run(_survey, options)
+        members, answers = trio.run(_survey, options)
     except (QuorumError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
+    rows = [_row(name, members, answers) for name in members.everyone]
     table = [("NAME", "ADDRESS", "ROLE", "RELEASE", "READINESS"), *rows]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for row in table:
         sys.stdout.write("  ".join(map(str.ljust, row, widths)).rstrip() + "\n")
     ready = {row[0] for row in rows if row[-1].startswith(_READY)}
     sys.stdout.flush()
+    if greetings := _greetings_of_replicas(members, answers):
+        sys.stderr.write(f"{_describe_library_version(greetings)}\n")
     if len(members.voters) == 2:
         sys.stderr.write(f"Warning: {TWO_VOTERS}.\n")
     sys.stderr.write(f"{_describe_tolerance(members, ready)}\n")
     return 0 if all(row[-1] == _READY for row in rows) else 1
+
+
+def _greetings_of_replicas(members: Members, answers: Answers) -> list[Greeting]:
+    """Leave out servers with a `StateMachine` of the user's own, which has no library version."""
+    greetings = {each.server: each for each in answers.values() if isinstance(each, Greeting)}
+    found = (greetings[name] for name in members.everyone if name in greetings)
+    return [each for each in found if each.release != NO_RELEASE]
+
+
+def _describe_library_version(greetings: list[Greeting]) -> str:
+    """Say which library version the cluster uses, and which servers keep it from rising."""
+    used = max(each.library_version for each in greetings)
+    newest = max(each.supported_library_version for each in greetings)
+    text = f"The cluster uses library version {used}."
+    if older := [each.server for each in greetings if each.supported_library_version < newest]:
+        return f"{text} For version {newest}, upgrade quorumkit on {', '.join(older)}."
+    if used < newest:
+        return f"{text} Version {newest} waits until all members run the same release."
+    return text
 
 
 def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:
@@ -76,8 +102,8 @@ def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:
     )
 
 
-async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
-    """Ask the given servers for the members, and then all other members; return a row for each."""
+async def _survey(options: Namespace) -> tuple[Members, Answers]:
+    """Ask the given servers for the members, and then greet all other members."""
     cluster = KnownCluster(address_list(options.servers))
     tls = tls_of(options)
     answers = await greet_all(cluster.names, cluster, tls, options.timeout)
@@ -89,7 +115,7 @@ async def _survey(options: Namespace) -> tuple[Members, list[tuple[str, ...]]]:
         raise Unavailable("this server belongs to no cluster yet: add it with `quorum members`")
     cluster.learn(members)
     answers |= await greet_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
-    return members, [_row(name, members, answers) for name in members.everyone]
+    return members, answers
 
 
 def _authority(greeting: Greeting) -> tuple[bool, bool]:

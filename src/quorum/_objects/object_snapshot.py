@@ -1,15 +1,15 @@
 """Snapshots of replicated objects. Each is verified before it replaces the log.
 
 A snapshot is a map in CBOR with a schema and the object's column (see `quorum._objects.columns`).
-The places of shared objects follow it, if there are any.
+A `Header` precedes it. The places of shared objects follow it, if there are any.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, Final, get_args, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 import cbor2
 
@@ -36,9 +36,13 @@ from quorum._objects.schema import Schema
 from quorum._objects.shared_objects import Place, may_have_shared, name_of, share, shared_places
 from quorum._objects.translation import Untranslatable
 from quorum.errors import ConfigError, MachineTooOld
+from quorumkit._behaviours import OLDEST_LIBRARY_VERSION
 
 _CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
 """The deepest CBOR in a snapshot: a column of the deepest value, inside further columns."""
+
+_LIBRARY_VERSION: Final = b"\x1clibrary version "
+"""Precedes a byte with the library version. It is invalid CBOR, so quorumkit 0.6 refuses it."""
 
 _NUMBER: Final = b"\x1b"
 """Begins a CBOR integer before the map: the number of the last call, once calls are numbered."""
@@ -53,6 +57,31 @@ _SCHEMA_KEY: Final = "schema"
 
 _WRITER_KEY: Final = "writer"
 """The key of the writer's own schema, if the cluster has recorded none that fits the state."""
+
+
+class Header(NamedTuple):
+    """The fields of `Replicated` that precede its object in a snapshot."""
+
+    library_version: int
+    number: int
+
+    def encode(self) -> bytes:
+        """Leave out the initial values, as the releases before these fields did."""
+        data = _NUMBER + self.number.to_bytes(8) if self.number else b""
+        if self.library_version == OLDEST_LIBRARY_VERSION:
+            return data
+        return _LIBRARY_VERSION + self.library_version.to_bytes(1) + data
+
+
+def split_header(data: bytes) -> tuple[Header, bytes]:
+    """Return the header of a snapshot, and the bytes that follow it."""
+    version, number, start = OLDEST_LIBRARY_VERSION, 0, 0
+    if data.startswith(_LIBRARY_VERSION):
+        start = len(_LIBRARY_VERSION) + 1
+        version = int.from_bytes(data[start - 1 : start])
+    if data.startswith(_NUMBER, start):
+        number, start = int.from_bytes(data[start + 1 : start + 9]), start + 9
+    return Header(version, number), data[start:]
 
 
 class _Encoding:
@@ -158,11 +187,10 @@ class ObjectSnapshots:
     def _recorded(self, schema: ActiveSchema | None) -> Schema:
         return (self.schemas if schema is None else schema.recorded)[STATE]
 
-    def read(self, chunks: Iterator[bytes]) -> tuple[Any, ActiveSchema | None, int]:
-        """Return a snapshot's object, active schema and last number, or raise `MachineTooOld`."""
-        number, data = _split_number(b"".join(chunks))
+    def read(self, data: bytes) -> tuple[Any, ActiveSchema | None]:
+        """Return the object and the active schema that `take` saved, or raise `MachineTooOld`."""
         try:
-            return *self._decode(data), number
+            return self._decode(data)
         except Untranslatable as error:
             why = needed_by_data(error, f"the stored {self._name}")
             raise stopped_by_data(why) from None
@@ -300,18 +328,9 @@ def _verified_column(
     return schema.write_column(encoding.columns.pack(state)) if schema.keeps_columns else None
 
 
-def with_number(number: int, snapshot: bytes) -> bytes:
-    """Add `Replicated.number` to a snapshot."""
-    return _NUMBER + number.to_bytes(8) + snapshot if number else snapshot
-
-
-def _split_number(data: bytes) -> tuple[int, bytes]:
-    return (int.from_bytes(data[1:9]), data[9:]) if data.startswith(_NUMBER) else (0, data)
-
-
 def plain_fields(snapshot: bytes) -> Any:
     """Return the fields in a snapshot as the types of CBOR, without knowing their class."""
-    found = cbor2.loads(_split_number(snapshot)[1])
+    found = cbor2.loads(split_header(snapshot)[1])
     return plain_of(found.get(_TOLERANT_KEY) or found[_STATE_KEY])
 
 

@@ -20,6 +20,10 @@ commands of its own is a part of the machine: in the log they are called `field.
 **Releases.** Everything is written in the schema that the cluster has recorded (see
 `quorum._objects.active_schema`). A new version calls the methods marked with `@migration`.
 
+**The library version** selects the behaviour of our own replicated code (see
+`quorumkit._behaviours`). An entry raises it. That entry looks like an unknown command to quorumkit
+0.6, which therefore stops there instead of diverging.
+
 **Numbers.** Calls share log entries, so `Moment.index` counts the calls. It counts all of them, or
 else adding a `Moment` to one command would change the numbers of the others. Numbering begins with
 an entry. Calls before that entry get their log index, as they did in the logs that 0.5 has written.
@@ -32,9 +36,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache, partial, wraps
 from math import inf
-from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
+from typing import Any, Generic, NamedTuple, TypeVar, cast, get_args, get_origin
 
 import cbor2
 
@@ -59,6 +63,7 @@ from quorum._objects.active_schema import (
     needed_by_data,
     release_of,
     result_key,
+    stopped_by_data,
 )
 from quorum._objects.batch_format import split_calls
 from quorum._objects.commands import (
@@ -86,7 +91,7 @@ from quorum._objects.guarded import (
 from quorum._objects.listeners import Listener
 from quorum._objects.migrations import migrations_of
 from quorum._objects.object_graph import field_names, has_more_values, records_in
-from quorum._objects.object_snapshot import ObjectSnapshots, field_types, with_number
+from quorum._objects.object_snapshot import Header, ObjectSnapshots, field_types, split_header
 from quorum._objects.other_releases import OtherReleases
 from quorum._objects.records import types_in
 from quorum._objects.running import IN_QUERY, NOW, Moment, Running, context_of
@@ -95,15 +100,28 @@ from quorum._objects.topics import APPLICATION, EVERYTHING, Topic
 from quorum._objects.transactions import in_transaction
 from quorum._objects.translation import Untranslatable
 from quorum.errors import ConfigError, Denied, MachineTooOld
+from quorumkit._behaviours import (
+    LIBRARY_VERSION,
+    NEWEST_LIBRARY_VERSION,
+    OLDEST_LIBRARY_VERSION,
+    run_at_library_version,
+)
 
 S = TypeVar("S")
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 
 INLINE_VALUES_MAX = 4000
 """A state of more values is serialized outside the event loop, so that heartbeats continue."""
 
 NUMBERING = "the numbered calls of quorumkit 0.5 or later"
 """The name in the entry that begins the numbering. Stored logs have it, so it never changes."""
+
+NEW_LIBRARY_VERSION = "the library version of quorumkit 0.7 or later"
+"""The name in an entry that raises the library version, and begins the numbering if necessary."""
+
+RELEASE_ENTRIES = frozenset({"", NUMBERING, NEW_LIBRARY_VERSION})
+"""The names in the entries that call no command. An entry without a name only records schemas."""
 
 _DIGEST_FORMAT = b"columns"
 """Tells our digests from those of rows, which quorumkit 0.5 has recorded in its directories."""
@@ -131,6 +149,18 @@ class _Found(NamedTuple):
     command: CommandMethod
     attribute: str
     """The name under which the class has the method, with all its decorators."""
+
+
+def _at_library_version(method: F) -> F:
+    """Run a method of `Replicated` with the behaviours of the cluster's library version."""
+
+    @wraps(method)
+    def run(self: Replicated[Any], /, *args: Any, **kwargs: Any) -> Any:
+        if self.library_version == LIBRARY_VERSION.get():
+            return method(self, *args, **kwargs)
+        return run_at_library_version(self.library_version, method, self, *args, **kwargs)
+
+    return cast("F", run)
 
 
 class Replicated(StateMachine, Generic[S]):
@@ -163,6 +193,8 @@ class Replicated(StateMachine, Generic[S]):
         """The object's class with its type arguments, which a restored object does not know."""
         self.active = 1
         """The cluster's version at the last applied entry."""
+        self.library_version = OLDEST_LIBRARY_VERSION
+        """The version of quorumkit's own replicated code that the cluster uses at that entry."""
         self.schema: ActiveSchema | None = None
         """The schema that the cluster has recorded; None until a version's first command."""
         self.number = 0
@@ -194,12 +226,13 @@ class Replicated(StateMachine, Generic[S]):
         self.command_code = self._describe_code()
         # A rehearsal proves something only about the migrations that ran in it.
         migrations = self.command_code.identity if self.migrations else None
-        self.release = release_of(self.schemas, [NUMBERING, migrations])
+        self.release = release_of(self.schemas, [NEWEST_LIBRARY_VERSION, migrations])
         self.version = max(
             [found.command.version for found in self._commands.values()]
             + [version for version, _, _ in self.migrations]
         )
 
+    @_at_library_version
     def encode_call(
         self,
         path: Path,
@@ -247,6 +280,15 @@ class Replicated(StateMachine, Generic[S]):
         """Encode an entry that only begins the numbering of calls."""
         return cbor2.dumps([NUMBERING, {}])
 
+    def encode_library_version(self, *, with_schema: bool) -> bytes:
+        """Encode an entry that switches to the newest library version, and may record our schema.
+
+        Propose it only if all members run this release: an older one stops at this entry.
+        """
+        entry = [NEW_LIBRARY_VERSION, {"version": NEWEST_LIBRARY_VERSION}]
+        return cbor2.dumps([*entry, self._encoded_schemas] if with_schema else entry)
+
+    @_at_library_version
     def look(self, question: Callable[[S], R]) -> R:
         """Call a function that reads the object."""
         token, attached = IN_QUERY.set(True), ATTACHMENT.set(self.attachment)
@@ -358,6 +400,7 @@ class Replicated(StateMachine, Generic[S]):
             self._former = self.schema or self._former
             self.active, self.schema = version, None
 
+    @_at_library_version
     def migrate(self, version: int) -> None:
         """See `StateMachine.migrate`."""
         self.changes += 1
@@ -372,9 +415,15 @@ class Replicated(StateMachine, Generic[S]):
             return partial(self._rehearse, version)
         return None
 
+    @_at_library_version
     def _rehearse(self, version: int) -> None:
-        """Migrate a copy of the object, and verify that a snapshot can hold the result."""
-        state = deepcopy(self.state)
+        """Migrate a copy of the object, and verify that a snapshot can hold the result.
+
+        The copy is decoded from a snapshot, because `deepcopy` shares rows and `Immutable` values.
+        """
+        state, _ = self._snapshots.read(
+            self._snapshots.take_as_it_is(self.state, None, strict=False)
+        )
         for each in range(self.active + 1, version + 1):
             self._migrate(state, Moment(self.number + each - self.active, 0.0, each), each)
         self._snapshots.take(state, None)
@@ -384,6 +433,7 @@ class Replicated(StateMachine, Generic[S]):
             if due == version:
                 context_of(Running(moment)).run(method, part_of(state, path))
 
+    @_at_library_version
     def after_recovery(self, index: Index, stamp: int) -> None:
         """Call `_after_recovery(at)` of the object and of all objects in it.
 
@@ -410,6 +460,7 @@ class Replicated(StateMachine, Generic[S]):
         self._changed.clear()
         return results
 
+    @_at_library_version
     def snapshot(self) -> bytes:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
         # A state that does not fit the recorded schema is refused only while an upgrade to a higher
@@ -417,12 +468,14 @@ class Replicated(StateMachine, Generic[S]):
         data = self._snapshots.take_as_it_is(
             self.state, self.schema, strict=self.version > self.active
         )
-        return with_number(self.number, data)
+        return Header(self.library_version, self.number).encode() + data
 
+    @_at_library_version
     def state_digest(self) -> bytes:
         """Encode the fields of the active schema, which all releases write alike."""
         return self._snapshots.digest(self.state, self.schema)
 
+    @_at_library_version
     def digest_with_trial(self) -> bytes:
         """Return a byte that is 1 if `snapshot` would succeed, and then the `state_digest`."""
         strict = self.version > self.active
@@ -448,6 +501,7 @@ class Replicated(StateMachine, Generic[S]):
         """See `StateMachine.is_large`."""
         return has_more_values(self.state, INLINE_VALUES_MAX)
 
+    @_at_library_version
     def quick_copy(self) -> Replicated[S] | None:
         """See `StateMachine.quick_copy`. There is one if nearly all of the state is in tables."""
         rest = [value for value in outside_tables(self.state) if not _has_fields(value)]
@@ -466,7 +520,10 @@ class Replicated(StateMachine, Generic[S]):
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """See `StateMachine.restore_chunks`."""
-        return partial(self._install, *self._snapshots.read(chunks))
+        header, data = split_header(b"".join(chunks))
+        _check_library_version(header.library_version)
+        state, schema = run_at_library_version(header.library_version, self._snapshots.read, data)
+        return partial(self._install, state, schema, header)
 
     # Helpers.
 
@@ -497,7 +554,7 @@ class Replicated(StateMachine, Generic[S]):
         try:
             calls = map(split_credential, filter(None, split_calls(payload) or [payload]))
             names = {call[0] for _caller, call in calls}
-            paths = [self._commands[name].path for name in names - {"", NUMBERING}]
+            paths = [self._commands[name].path for name in names - RELEASE_ENTRIES]
         except (cbor2.CBORDecodeError, LookupError, TypeError):
             return True
         return any(is_own(type(part_of(self._initial, path))) for path in paths)
@@ -507,8 +564,9 @@ class Replicated(StateMachine, Generic[S]):
             index = self.number = max(index, self.number + 1)
         return Moment(index, stamp / 1000, self.active)
 
-    def _install(self, state: S, schema: ActiveSchema | None, number: int) -> None:
-        self.state, self.schema, self._former, self.number = state, schema, None, number
+    def _install(self, state: S, schema: ActiveSchema | None, header: Header) -> None:
+        self.state, self.schema, self._former = state, schema, None
+        self.library_version, self.number = header
         self._announce({EVERYTHING})
         self.changes += 1
 
@@ -570,6 +628,7 @@ class Replicated(StateMachine, Generic[S]):
             )
         raise UnreadableCall.because(why)
 
+    @_at_library_version
     def _apply_entry(self, payload: bytes, index: Index, term: int, stamp: int) -> Any:
         self._term = term
         calls = split_calls(payload)
@@ -581,7 +640,7 @@ class Replicated(StateMachine, Generic[S]):
         """Apply one of the calls of an entry."""
         try:
             caller, (name, plain, *carried) = split_credential(payload, _load_call)
-            replace = name in ("", NUMBERING)
+            replace = name in RELEASE_ENTRIES
             schema = self._record_schema(*carried, replace=replace) if carried else self.schema
         except MachineTooOld:
             raise
@@ -590,7 +649,10 @@ class Replicated(StateMachine, Generic[S]):
             name = plain = schema = None
         if not (isinstance(name, str) and isinstance(plain, dict)):
             return Failed("this is not an encoded method call: use `Replica.do`")
-        if name == NUMBERING:
+        if name == NEW_LIBRARY_VERSION:
+            _check_library_version(plain["version"])
+            self.library_version = max(self.library_version, plain["version"])
+        if name in (NUMBERING, NEW_LIBRARY_VERSION):
             self.number = max(self.number, index)
             return b""
         if carried and not name:  # an entry of `encode_schema` calls no command
@@ -646,6 +708,15 @@ def part_of(state: Any, path: Path) -> Any:
     for name in path:
         state = getattr(state, name)
     return state
+
+
+def _check_library_version(version: int) -> None:
+    if version > NEWEST_LIBRARY_VERSION:
+        raise stopped_by_data(
+            f"the cluster uses library version {version}, and this release of quorumkit supports "
+            f"only {NEWEST_LIBRARY_VERSION}: install the later release. To go back instead, "
+            f"restore a backup from before the upgrade"
+        )
 
 
 def _is_guarded(state: object) -> bool:

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 from quorum._core.messages import Index
+from quorumkit._behaviours import LIBRARY_VERSION, NEWEST_LIBRARY_VERSION
 
 
 @attrs.frozen
@@ -68,6 +69,8 @@ def context_of(running: Running) -> Context:
     """Return the context of a command. It hides the process's variables, such as `decimal`'s."""
     context = Context()
     context.run(RUNNING.set, running)
+    if (version := LIBRARY_VERSION.get()) != NEWEST_LIBRARY_VERSION:
+        context.run(LIBRARY_VERSION.set, version)
     return context
 
 

@@ -57,6 +57,9 @@ READ_ID_BYTES: Final = 16
 AGE: Final = Struct(">d")
 """Begins each answer to a `look`, which needs no barrier: the age of the state, in seconds."""
 
+NO_RELEASE: Final = "-"
+"""The release in the greeting of a server that has no replicated object."""
+
 PART: Final = "part"
 
 _ERRORS: Final[dict[str, type[Exception]]] = {

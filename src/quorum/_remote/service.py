@@ -63,6 +63,7 @@ from quorum.net._connection import Connection
 from quorum.net._link import CarriesClients, Link
 from quorum.net._tcp import TcpLinks
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
+from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._bridge.callers import Facade
 from quorumkit._errors import first_error
 from quorumkit._nursery import background_tasks
@@ -303,8 +304,14 @@ class Service:
         leader = None if self._why_behind() else server.leader
         has_room = self._clients <= client_port.CLIENTS_MAX // 2
         not_saved = self._gate.censor(now.why_not_saved)
-        status = self._release, check(now).why, self._unconnected(), not_saved
+        status = self._release, check(now).why, self._unconnected(), not_saved, self._library()
         return [*protocol.VERSIONS, self._members(), server.id, leader, has_room, *status]
+
+    def _library(self) -> list[int]:
+        """Return the library version in use, and the newest supported one, if either applies."""
+        if self._object_watches is None:
+            return []
+        return [self._machine.library_version, NEWEST_LIBRARY_VERSION]
 
     def _unconnected(self) -> list[str]:
         links = self._links
@@ -319,7 +326,9 @@ class Service:
 
     @cached_property
     def _release(self) -> str:
-        return "-" if self._object_watches is None else describe_release(self._machine)
+        if self._object_watches is None:
+            return protocol.NO_RELEASE
+        return describe_release(self._machine)
 
     @cached_property
     def _watches(self) -> Watches:

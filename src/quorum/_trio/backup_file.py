@@ -12,11 +12,13 @@ import trio
 
 from quorum._core.messages import SnapshotMark
 from quorum._machine.session_snapshot import wrapped_offset
+from quorum._objects.object_snapshot import split_header
 from quorum.errors import StorageError
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.storage._backup_target import choose_target, is_of_registry, raise_if_saved_beside
 from quorum.storage._disk import Disk, RealDisk, Source
 from quorum.storage._snapshot_file import Draft, SnapshotFile, check_snapshot, check_snapshot_format
+from quorumkit._behaviours import OLDEST_LIBRARY_VERSION
 from quorumkit._durable_files import unfinished_path
 from quorumkit._progress import note_progress
 
@@ -45,11 +47,16 @@ async def write_backup(
     target = await run(partial(choose_target, path, mark.members.cluster_id, mark.index, disk))
     unfinished = unfinished_path(path)
     draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
+    state_at, library_version = 0, OLDEST_LIBRARY_VERSION
     try:
         for offset in range(0, snapshot.size, CHUNK_BYTES):
             note_progress("saving the backup", offset, snapshot.size)
-            await run(partial(draft.write, await snapshot.read(offset, CHUNK_BYTES)))
-        await run(partial(draft.save, target.name))
+            chunk = await snapshot.read(offset, CHUNK_BYTES)
+            state_at = state_at if offset else wrapped_offset(chunk)
+            if offset <= state_at < offset + len(chunk):
+                library_version = split_header(chunk[state_at - offset :])[0].library_version
+            await run(partial(draft.write, chunk))
+        await run(partial(draft.save, target.name, library_version))
     finally:
         draft.discard()
     raise_if_saved_beside(path, target)

@@ -11,7 +11,7 @@ from quorum._core.messages import Entries, Index
 from quorum._machine import session_snapshot as session_image
 from quorum._machine.session_requests import MAGIC, Request, parse, without_envelope
 from quorum._objects.batch_format import split_calls
-from quorum._objects.replicated_object import NUMBERING
+from quorum._objects.replicated_object import RELEASE_ENTRIES
 from quorum.testing._determinism import CAUSES
 
 
@@ -42,7 +42,7 @@ def is_call(command: bytes) -> bool:
     """Return False for the commands that only keep a session, or record a schema."""
     if command.startswith(MAGIC) and parse(command)[0] is not Request.COMMAND:
         return False
-    return _called(command) not in ("", NUMBERING)
+    return _called(command) not in RELEASE_ENTRIES
 
 
 def _name(command: bytes) -> str:

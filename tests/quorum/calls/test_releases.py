@@ -19,7 +19,7 @@ from quorum._calls.releases import POLL_SECONDS
 from quorum._calls.retry import retry
 from quorum._machine import session_snapshot
 from quorum._objects.commands import command_of
-from quorum._objects.object_snapshot import _split_number, plain_fields
+from quorum._objects.object_snapshot import plain_fields, split_header
 from quorum._trio.server import simulate_crash
 from quorum.batteries import Value
 from quorum.errors import ChangeRefused, MachineTooOld, NotLeader, SnapshotFailed
@@ -184,7 +184,7 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock
         sessions, state = session_snapshot.unpack(await snapshot.read(0, snapshot.size))
         return (
             sessions,
-            cbor2.loads(_split_number(state)[1])["schema"],
+            cbor2.loads(split_header(state)[1])["schema"],
             cbor2.dumps(plain_fields(state)),
         )
 

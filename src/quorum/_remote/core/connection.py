@@ -21,6 +21,7 @@ from quorum.net._connection import KEEPALIVE, RECEIVING
 from quorum.net._framing import MAGIC, PREFIX, FrameReader
 from quorum.net._tls import BaseTls, check_server_name
 from quorumkit._addresses import Address
+from quorumkit._behaviours import OLDEST_LIBRARY_VERSION
 from quorumkit._certificates import OTHER_SECRET, SECRET_HINT, uses_secret
 from quorumkit._streams import Encryption
 from quorumkit._versions import Versions
@@ -62,6 +63,9 @@ class Greeting:
     """The voters that the server does not reach."""
     why_not_saved: str = ""
     """See `Statistics.why_not_saved`."""
+    library_version: int = OLDEST_LIBRARY_VERSION
+    supported_library_version: int = OLDEST_LIBRARY_VERSION
+    """The library version that the server uses, and the newest that it supports. 0.6 sends none."""
 
     @property
     def is_behind(self) -> bool:
@@ -200,6 +204,14 @@ REFUSED: Final = (
 )
 
 
+def _library_versions(fields: list[Any]) -> tuple[int, ...]:
+    match fields:
+        case [[int(used), int(supported)], *_]:
+            return used, supported
+        case _:
+            return ()
+
+
 def _read_greeting(result: object) -> Greeting:
     match result:
         case [int(oldest), int(newest), bytes(members), *rest]:
@@ -209,9 +221,9 @@ def _read_greeting(result: object) -> Greeting:
     match rest:
         case [
             str(server), str() | None as leader, bool(room), str(release), str(why),
-            list(unconnected), str(not_saved), *_,
+            list(unconnected), str(not_saved), *later,
         ]:  # fmt: skip
-            status = release, why, tuple(unconnected), not_saved
+            status = release, why, tuple(unconnected), not_saved, *_library_versions(later)
             return Greeting(Members.from_bytes(members), server, leader, room, *status)
         case _:
             raise ProtocolError("its handshake is invalid")
