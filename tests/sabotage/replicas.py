@@ -9,7 +9,7 @@ from quorum._core.extensions import comparison, outvoted
 from quorum._core.raft import Raft
 from quorum._machine import local_errors
 from quorum._objects import object_graph
-from quorum._objects.active_schema import ActiveSchema
+from quorum._objects.translation import Translator
 from quorum._trio.offloader import Offloader
 from tests.sabotage.rows import Named, broken
 
@@ -69,7 +69,13 @@ def every_record_is_proven(patch):
 @broken(Named(LAYOUTS + "test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest"))
 def columns_drop_new_field(patch):
     """A snapshot during a rollout loses a value that a command has put into a new field."""
-    patch.setattr(ActiveSchema, "write_column", ActiveSchema.project_column)
+    columns = Translator._field_columns
+
+    def sabotaged(self, fields, size, ours, theirs):
+        known = {name: column for name, column in fields.items() if name in theirs.fields}
+        return columns(self, known, size, ours, theirs)
+
+    patch.setattr(Translator, "_field_columns", sabotaged)
 
 
 @broken(

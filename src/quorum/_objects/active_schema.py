@@ -100,9 +100,6 @@ class ActiveSchema:
         shared = recorded.keys() & own.keys()
         self._writers = {key: Translator(own[key], recorded[key], Purpose.WRITE) for key in shared}
         self._readers = {key: Translator(recorded[key], own[key], Purpose.READ) for key in shared}
-        self._projectors = {
-            key: Translator(own[key], recorded[key], Purpose.PROJECT) for key in shared
-        }
 
     def __contains__(self, key: str) -> bool:
         return key in self._writers
@@ -186,10 +183,6 @@ class ActiveSchema:
         """Like `write`, for the column of the state. It needs `keeps_columns`."""
         return self._writers[STATE].translate_column(column) if self.changes(STATE) else column
 
-    def project_column(self, column: Column) -> Column:
-        """Like `write_column`, but drop new fields whatever their values. For digests."""
-        return self._projectors[STATE].translate_column(column) if self.changes(STATE) else column
-
     def write_result(self, command: str, plain: Any) -> Any:
         """Translate a result if possible, so that the sessions of all releases keep the same bytes.
 
@@ -215,13 +208,6 @@ class ActiveSchema:
             for key, writer in self._writers.items()
             if any(one.kind in ("renamed", "absent") for one in writer.differences())
         }
-
-    def project(self, key: str, plain: Any) -> Any:
-        """Like `write`, but drop new fields whatever their values, and never raise. For digests."""
-        if not self.is_own and key in self:
-            with suppress(Untranslatable):
-                return self._projectors[key].translate(plain)
-        return plain
 
     def read(self, key: str, plain: Any) -> Any:
         """Translate a value of the cluster for this release, or raise `Untranslatable`."""

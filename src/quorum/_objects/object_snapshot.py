@@ -148,7 +148,11 @@ class ObjectSnapshots:
         return state
 
     def digest(self, state: object, schema: ActiveSchema | None) -> bytes:
-        """Encode only the fields that the active schema has, whatever values the others have."""
+        """Encode the state in the active schema, so that all releases get the same bytes.
+
+        If a command has filled a new field, the state does not fit that schema, and the bytes
+        differ from those of an older release. That stops the rollout at its first server.
+        """
         with values_only():
             try:
                 return self._digest(state, schema, self._exact)
@@ -157,14 +161,10 @@ class ObjectSnapshots:
                 return self._digest(state, schema, self._tolerant)
 
     def _digest(self, state: object, schema: ActiveSchema | None, encoding: _Encoding) -> bytes:
-        if schema is None or schema.keeps_columns:
+        if schema is not None:
             with suppress(Untranslatable):
-                column = encoding.columns.pack(state, verify=False)
-                column = column if schema is None else schema.project_column(column)
-                return digest_of(column, self._recorded(schema))
-        assert schema is not None
-        column = column_of(schema.project(STATE, encoding.form.plain(state)))
-        return digest_of(column, self._recorded(schema))
+                return digest_of(_in_schema(state, schema, encoding), schema.recorded[STATE])
+        return digest_of(encoding.columns.pack(state, verify=False), self.schemas[STATE])
 
     def digest_with_trial(
         self, state: object, schema: ActiveSchema | None, *, strict: bool
@@ -317,6 +317,13 @@ class ObjectSnapshots:
 
 def _shared_in(state: object) -> list[list[Place]]:
     return shared_places(state) if may_have_shared(state) else []
+
+
+def _in_schema(state: object, schema: ActiveSchema, encoding: _Encoding) -> Column:
+    """Return the unverified column of a state in the active schema, or raise `Untranslatable`."""
+    if schema.keeps_columns:
+        return schema.write_column(encoding.columns.pack(state, verify=False))
+    return column_of(schema.write(STATE, encoding.form.plain(state)))
 
 
 def _verified_column(

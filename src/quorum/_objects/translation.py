@@ -94,8 +94,6 @@ class Purpose(Enum):
 
     It adds the target's fields that it lacks, with their fixed defaults.
     """
-    PROJECT = auto()
-    """Like `WRITE`, but unknown fields are left out with any value, for a comparison of states."""
     ANSWER = auto()
     """A caller reads a result, and has no use for the fields that it does not know."""
 
@@ -134,8 +132,8 @@ class Translator:
     ) -> None:
         self._source, self._target = source or Schema((), ()), target
         self._purpose = purpose = Purpose.ANSWER if source is None else purpose
-        self._drops_any = purpose in (Purpose.PROJECT, Purpose.ANSWER)
-        self._fills = purpose in (Purpose.WRITE, Purpose.PROJECT)
+        self._drops_any = purpose is Purpose.ANSWER
+        self._fills = purpose is Purpose.WRITE
         self._unchanged: dict[tuple[Type, Type], bool] = {}
 
     def translate(self, value: Any) -> Any:
@@ -303,7 +301,7 @@ class Translator:
                     [sorted(theirs.fields.keys() & one) for one in distinct],
                     numbers,
                 ]
-            elif not self._drops_any:
+            else:
                 for value in read_plain(column, size):
                     if cbor2.dumps(value) != default:
                         raise Untranslatable(value, name)

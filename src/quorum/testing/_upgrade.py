@@ -187,7 +187,8 @@ def _are_alike(
     """Return whether both states survive the other release, and are equal for the old one."""
     version, ours = before.version, snapshot_bytes(before)
     if (newer := _object_of(after)) and newer.schema and newer.schema.drops_values:
-        return bool(_restored(new, version, ours))  # the states differ by intention
+        # The states differ by intention, but it must not matter when a server was upgraded.
+        return _restored(new, version, ours).state_digest() == after.state_digest()
     if newer and _fields(after) != _fields(before):
         return False
     snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))

@@ -320,18 +320,20 @@ def with_priority(kind):
 
 @pytest.mark.parametrize("kind", [Order, OrderModel])
 def test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest(kind):
-    """A value in the new field is saved, but is not compared yet."""
+    """A value in the new field is saved, and changes the digest."""
     old, new = machine_of(kind | None), machine_of(with_priority(kind) | None)
     old.schema = ActiveSchema(encode_schemas(old.schemas), old.schemas)
     old.state.rows = [None, order(kind, note=None), *(order(kind) for _ in range(BLOCK))]
     new.restore(old.snapshot())
     assert old.snapshot() == new.snapshot()
+    assert old.state_digest() == new.state_digest()
 
     new.state.rows[-1].priority = 1
     new.restore(new.snapshot())
     assert new.state.rows[-1].priority == 1
-    assert old.state_digest() == new.state_digest()
+    assert old.state_digest() != new.state_digest()
 
+    new.state.rows[-1].priority = 0
     new.state.rows[-1].total = Decimal("1.5")
     assert old.state_digest() != new.state_digest()
 
