@@ -160,7 +160,8 @@ END_A_TIE = (
 class StateDiffers(Unavailable):
     """This server's state differs from the right one, so it answers nothing until its repair.
 
-    Ask another server, and see "Replicas differ" in `docs/raft/operations.md`.
+    In a tie, where no state has a majority, each server raises this for linearizable reads. Ask
+    another server, and see "Replicas differ" in `docs/raft/operations.md`.
     """
 
 

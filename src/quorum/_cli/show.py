@@ -6,6 +6,9 @@
 A field is a path of names, keys and positions. The read is linearizable, and the command does not
 need the class. Times are printed as in ISO 8601, and other values that JSON lacks as their `str`.
 
+With --stale the given server answers from its own state, without asking the others. That works
+without a majority, and when the servers' states have diverged.
+
 The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
 """
 
@@ -26,6 +29,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add_client(parser)
     parser.add_argument("field", nargs="?", default="", help="by default the whole object")
+    parser.add_argument("--stale", action="store_true", help="print this server's own state")
 
 
 def run(options: Namespace) -> int:
@@ -41,4 +45,4 @@ def run(options: Namespace) -> int:
 
 async def _read(options: Namespace) -> bytes:
     async with open_client(options) as client:
-        return await read_as_json(client, options.field)
+        return await read_as_json(client, options.field, stale=options.stale)

@@ -35,6 +35,8 @@ class Refusal(Enum):
     """A write takes longer than `Config.disk_grace`; ask another server."""
     DIFFERS = "the state of this server differs from that of the majority"
     """Its results would be wrong; ask another server."""
+    TIED = "the servers' states have diverged, and none has a majority"
+    """A read could return another result on each server, so it would not be linearizable."""
     OVERLOADED = "overloaded"
     """Too many bytes wait for a majority or for the state machine: back off."""
     DISK_FULL = "the leader's disk is full"

@@ -110,7 +110,7 @@ def lease_end(state: State) -> float:
 
 def readable_until(state: State) -> float:
     """Rule 4: return until when the state machine can be read as it is, or minus infinity."""
-    is_current = state.applied >= state.commit and not state.outvoted
+    is_current = state.applied >= state.commit and not (state.outvoted or state.comparison.is_tied)
     return lease_end(state) if is_current else -inf
 
 

@@ -201,10 +201,8 @@ class Raft:
                         self._handle(event)
                 self._check_timers()
                 self._act()
-        if state.outvoted:
+        if state.outvoted or state.comparison.is_tied:
             outvoted.withhold(state)
-        elif state.comparison.is_tied:
-            outvoted.withhold_snapshots(state)
         effects, state.out = state.out, []
         return effects
 

@@ -340,11 +340,14 @@ class Client(Generic[S]):
         return await self._shared.driver.run(self._shared.call(operation, *arguments))
 
 
-async def read_as_json(client: Client, field: str) -> bytes:
+async def read_as_json(client: Client, field: str, *, stale: bool = False) -> bytes:
     """Return the object, or the value at a path in it, for `quorum show`."""
     shared, token = client._shared, client._token  # noqa: SLF001 - only the command needs this
     data = with_credential(token, cbor2.dumps([SHOW, {"field": field}]))
-    return await shared.driver.run(RemoteCall(READ, data, bytes, shared.view))
+    call = RemoteCall(READ, data, bytes, shared.view)
+    call.is_stale = stale
+    answer = await shared.driver.run(call)
+    return answer[AGE.size :] if stale else answer
 
 
 def _result_with_age(decode: Callable[[bytes], Any], answer: bytes) -> tuple[Any, float]:

@@ -223,6 +223,11 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             return removed()
         case Refusal.DIFFERS:
             return differs()
+        case Refusal.TIED:
+            return StateDiffers(
+                f"{refusal.reason.value}, so this server serves no linearizable read: follow "
+                f'"Replicas differ" in the runbook, docs/raft/operations.md'
+            )
         case Refusal.OVERLOADED:
             return Overloaded(
                 "too many bytes wait for a majority or for the state machine: back off, then retry"

@@ -16,9 +16,9 @@ Each server judges itself. The *jury* are the servers that answer the leader and
 4. After a start or a repair, a server asks for a comparison, which the leader orders with an entry.
    It is not ready before, so a rollout that waits for readiness stops at the first difference.
 5. An outvoted leader hands over to the jury. If that has no voter, an operator must choose a state.
-6. Any other difference is a *tie*, which replaces nothing. The tied servers go on answering, but
-   are not ready, and send no snapshot, because a copy would count as a second vote. The tie lasts,
-   also through restarts, until a majority agrees or an operator chooses.
+6. Any other difference is a *tie*, which replaces nothing. The tied servers are not ready, and
+   refuse linearizable reads. They send no snapshot, because a copy would count as a second vote.
+   The tie lasts, even across restarts, until a majority agrees or an operator chooses.
 
 A rollout that does not wait for readiness gives the code of an outvoted server to further ones.
 The majority has already decided against that code, so these servers cause no tie.

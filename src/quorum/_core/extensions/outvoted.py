@@ -1,6 +1,6 @@
-"""Keeps the state of an outvoted server from reaching callers or other servers.
+"""Keeps the state of an outvoted or tied server from reaching readers or other servers.
 
-`comparison` finds out which servers are outvoted, and this module has all that follows for their
+`comparison` finds out which servers these are, and this module has all that follows for their
 requests. `Raft` applies it around the rules of the paper, which know nothing of it.
 """
 
@@ -21,21 +21,18 @@ def refuses_caller(state: State, event: Event) -> bool:
 
 
 def withhold(state: State) -> None:
-    """At the end of an outvoted server's step: answer no read, and send no snapshot.
-
-    New reads are refused on arrival, so this concerns the reads that began before the server was
-    outvoted.
-    """
+    """At the end of an outvoted or tied server's step: answer no read, and send no snapshot."""
     withhold_snapshots(state)
+    reason = Refusal.DIFFERS if state.outvoted else Refusal.TIED
     effects, state.out = state.out, []
     for effect in effects:
         if isinstance(effect, Answer):
-            state.refuse(effect.tag, Refusal.DIFFERS)
+            state.refuse(effect.tag, reason)
         else:
             state.out.append(effect)
     while state.waiting_reads:
         for tag in state.waiting_reads.popleft()[1]:
-            state.refuse(tag, Refusal.DIFFERS)
+            state.refuse(tag, reason)
 
 
 def withhold_snapshots(state: State) -> None:
