@@ -55,7 +55,14 @@ from quorum._objects.everyday_values import (
 )
 from quorum._objects.hooks import Hooks
 from quorum._objects.object_graph import field_names
-from quorum._objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
+from quorum._objects.pydantic_models import (
+    GIVEN,
+    field_type_hooks,
+    is_field_type,
+    is_model,
+    model_hooks,
+    without_given,
+)
 from quorum._objects.records import (
     as_key,
     field_hint,
@@ -162,13 +169,23 @@ class Converter(Cbor2Converter):
         if not (only_stores_fields(origin) or has_overrides(origin)):
             return self._stored_record_hook(cl)  # `read` has shown that its types are supported
 
+        def read_record(plain: Mapping[str, Any], kind: Any) -> T:
+            return read(without_given(plain) if GIVEN in plain else plain, kind)
+
         def read_frozen(plain: Mapping[str, Any], kind: Any) -> T:
-            record = read({name: plain[name] for name in plain if name not in late}, kind)
+            record = read_record({name: plain[name] for name in plain if name not in late}, kind)
             for name in filter(plain.__contains__, late):
                 object.__setattr__(record, name, late[name].typed(plain[name]))
             return record
 
-        return read_frozen if late else read
+        return read_frozen if late else read_record
+
+    def gen_structure_typeddict(self, cl: Any) -> Callable[[dict[Any, Any], Any], dict[Any, Any]]:
+        """Read a `TypedDict`, even if another release has written it as a pydantic model."""
+        read = super().gen_structure_typeddict(cl)
+        if GIVEN in field_hints(get_origin(cl) or cl):
+            return read
+        return lambda plain, kind: read(without_given(plain) if GIVEN in plain else plain, kind)
 
     def _stored_record_hook(self, annotation: Any) -> Callable[[Mapping[str, Any], Any], Any]:
         """Return the hook for a class that runs code of its own; see `stored_records`."""
@@ -179,6 +196,8 @@ class Converter(Cbor2Converter):
         make = record_maker(kind)
 
         def read(plain: Mapping[str, Any], _: Any) -> Any:
+            if GIVEN in plain:
+                plain = without_given(plain)
             if unknown := plain.keys() - hooks.keys():
                 raise ForbiddenExtraKeysError("", kind, unknown)
             typed = {

@@ -53,8 +53,14 @@ from quorum._objects.running import NOW, RUNNING, Moment, is_served
 from quorum._objects.schema import Schema
 from quorum._objects.shared_objects import share, shared_places
 from quorum._objects.transactions import in_transaction
-from quorum._objects.translation import read_answer, read_request
-from quorum._objects.tuples import dumps_with_tuples, loads_with_tuples
+from quorum._objects.translation import (
+    Purpose,
+    Translator,
+    Untranslatable,
+    read_answer,
+    read_request,
+)
+from quorum._objects.tuples import TUPLE_ENCODERS, dumps_with_tuples, loads_with_tuples
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorumkit._caching import cached_property
 from quorumkit._functions import Binder, is_deferred, signature_of
@@ -200,6 +206,30 @@ class CommandMethod:
         """The schema of the result."""
         return Schema.of_type(self._hints.get("return", Any))
 
+    @cached_property
+    def has_renamed_fields(self) -> bool:
+        """True if a class in the result has renamed a field with `@former_fields`."""
+        return any(any(node.former.values()) for node in self.result_schema.nodes)
+
+    @cached_property
+    def _former_names(self) -> Translator:
+        return Translator(self.result_schema, self.result_schema, Purpose.REPLY)
+
+    @cached_property
+    def _request_schema(self) -> bytes:
+        """The encoded schema that a client sends with its arguments.
+
+        If the result has renamed fields, it has one more optional argument, which is never sent.
+        Its default identifies the result's schema, so that a server of the same release can skip
+        `with_former_names`, which is slow. Any other server ignores it like any new argument.
+        """
+        if not self.has_renamed_fields:
+            return self.arguments_schema.encoded
+        kind, name = inspect.Parameter.KEYWORD_ONLY, "_quorum_result_shape"
+        marker = inspect.Parameter(name, kind, default=self._result_shape)
+        signature = inspect.Signature([*self._signature.parameters.values(), marker])
+        return Schema.of_arguments(signature, self._hints).encoded
+
     def _form(self, name: str) -> Form:
         kind = self._hints.get(name, Any)
         try:
@@ -227,7 +257,7 @@ class CommandMethod:
             # The client may send back an unknown member of an enum that it has read.
             with from_other_release():
                 plain = self._pack_checked(arguments)
-        call = [self.name_at(path), plain, self.arguments_schema.encoded]
+        call = [self.name_at(path), plain, self._request_schema]
         return cbor2.dumps([*call, True] if self._lacks_types else call)
 
     def name_at(self, path: Path) -> str:
@@ -353,7 +383,7 @@ class CommandMethod:
 
     def client_arguments(self, plain: Mapping[str, Any], schema: bytes | None) -> dict[str, Any]:
         """Decode the arguments that `encode_request` has encoded, in any release."""
-        if schema is not None:
+        if schema is not None and schema != self._request_schema:
             plain = read_request(plain, schema, self.arguments_schema)
         return self.arguments(plain)
 
@@ -402,6 +432,23 @@ class CommandMethod:
             with suppress(Exception):  # a row may still work, or else its error names the place
                 return _IN_COLUMNS + dumps([self._result_shape, self._result_columns.pack(result)])
         return self.encode_answer(result)
+
+    def needs_former_names(self, request_schema: bytes | None) -> bool:
+        """Return whether the client that sent this schema may not know that a field was renamed."""
+        return self.has_renamed_fields and request_schema != self._request_schema
+
+    def encode_with_former_names(self, result: Any) -> bytes:
+        """Like `encode_answer`, for a client that `needs_former_names`."""
+        return self.with_former_names(self.encode_answer(result))
+
+    def with_former_names(self, answer: bytes) -> bytes:
+        """Repeat each renamed field of an encoded result under its former names."""
+        label = _WITH_MISMATCHES if answer.startswith(_WITH_MISMATCHES) else b""
+        try:
+            plain = self._former_names.translate(loads_with_tuples(answer.removeprefix(label)))
+        except Untranslatable:  # during a rollout, a command's result is in the older schema
+            return answer
+        return label + cbor2.dumps(plain, encoders=TUPLE_ENCODERS)
 
     def translated(self, result: Any, encoded: bytes, translate: Callable[[Any], Any]) -> bytes:
         """Encode a result again in another schema. `encoded` is the same result in our own."""

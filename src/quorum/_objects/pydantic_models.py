@@ -75,6 +75,11 @@ def writes_given() -> bool:
     return _writes_given.get()
 
 
+def without_given(plain: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a model that another release wrote, for a class that is no model."""
+    return {name: value for name, value in plain.items() if name != GIVEN}
+
+
 def is_model(kind: Any) -> bool:
     """Return whether this is a subclass of pydantic's `BaseModel`."""
     pydantic = sys.modules.get("pydantic")

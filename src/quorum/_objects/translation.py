@@ -94,6 +94,11 @@ class Purpose(Enum):
 
     It adds the target's fields that it lacks, with their fixed defaults.
     """
+    REPLY = auto()
+    """A server answers a client whose release it does not know. Source and target are the same.
+
+    A renamed field is sent under its former names too. The client ignores the names that it lacks.
+    """
     ANSWER = auto()
     """A caller reads a result, and has no use for the fields that it does not know."""
 
@@ -226,7 +231,13 @@ class Translator:
                 if not default:
                     raise Untranslatable(_ABSENT, name)
                 fields[name] = cbor2.loads(default)
+        others |= {old: fields[new] for old, new in self._aliases(ours) if new in fields}
         return {name: fields[name] for name in theirs.fields if name in fields} | others
+
+    def _aliases(self, ours: Node) -> list[tuple[str, str]]:
+        """Return the former names that a reply adds to a record, each with the present name."""
+        renamed = ours.former.items() if self._purpose is Purpose.REPLY else ()
+        return [(old, new) for old, new in renamed if new is not None]
 
     def _drops(self, theirs: Node, name: str) -> bool:
         """Return whether a field that the target lacks is left out, whatever value it has."""
@@ -237,7 +248,7 @@ class Translator:
 
         Fields that the reader of the value will fill in itself are left out.
         """
-        if self._purpose in (Purpose.REQUEST, Purpose.ANSWER) or ours.kind != "record":
+        if self._purpose not in (Purpose.READ, Purpose.WRITE) or ours.kind != "record":
             return {}
         known = {_name_in(theirs, ours, name) for name in ours.fields}
         return {
@@ -340,6 +351,8 @@ class Translator:
             yield Difference(place, "order")
         for source, target in zip(ours.parts, theirs.parts, strict=True):
             yield from self._differences(source, target, f"{place}[...]", seen)
+        for _, name in self._aliases(ours):
+            yield Difference(f"{place}.{name}", "renamed")
         for name in self._absent_fields(ours, theirs):
             yield Difference(f"{place}.{name}", "absent")
         for name, field in ours.fields.items():

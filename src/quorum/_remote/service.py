@@ -32,6 +32,7 @@ from quorum._machine.session_requests import (
 from quorum._machine.state_machine import Failed, Results, StateMachine, WithoutResult, error_of
 from quorum._objects.as_json import SHOW, select, to_json
 from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, GAP, join_calls
+from quorum._objects.commands import CommandMethod
 from quorum._objects.guarded import check_operator, split_credential
 from quorum._objects.large_results import digest_of_answer
 from quorum._objects.replicated_object import Replicated, Write
@@ -360,6 +361,8 @@ class Service:
             answer = error_of(each) if isinstance(each, (Failed, WithoutResult)) else each
             if isinstance(answer, CommandFailed):
                 await self._gate.hide_traceback(answer, writes[position])
+            elif type(answer) is bytes and isinstance(write := writes[position], Write):
+                answer = _for_client(answer, write.command, calls[position])
             await answers.add(position, answer)
 
     async def _encode(self, writes: list[Write | Exception]) -> bytes:
@@ -516,7 +519,8 @@ class Service:
             arguments = query.client_arguments(plain, schema)
         except Exception as error:
             raise MachineTooOld(_unreadable(name, error)) from error
-        encode = query.encode_query_answer
+        is_older = query.needs_former_names(schema)
+        encode = query.encode_with_former_names if is_older else query.encode_query_answer
         return Query(path, query.method, (), arguments, encode, caller, host, call)
 
     def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
@@ -582,6 +586,14 @@ def describe_release(machine: StateMachine) -> str:
 def _show(state: object, caller: str, host: str, field: str) -> Any:
     check_operator(state, caller, host)
     return select(state, field)
+
+
+def _for_client(result: bytes, command: CommandMethod, call: bytes) -> bytes:
+    """Return the result of a command in a form that the client of this call can read."""
+    if not command.has_renamed_fields:
+        return result
+    *_, schema, _ = _decode_call(call)
+    return command.with_former_names(result) if command.needs_former_names(schema) else result
 
 
 def _is_batch(request: list[Any]) -> bool:

@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import cbor2
-
 from quorum._core.messages import Entries
 from quorum._machine.state_machine import (
     OnDisk,
@@ -18,7 +16,6 @@ from quorum._machine.state_machine import (
     switch_version,
 )
 from quorum._objects.active_schema import STATE, result_key
-from quorum._objects.object_snapshot import plain_fields
 from quorum._objects.replicated_object import Replicated, with_sessions
 from quorum._objects.translation import Translator
 from quorum._objects.unions import TAG_PREFIX
@@ -154,7 +151,8 @@ def _rehearse(
         resume_version(machine, 1, 0)
         switch_version(machine, 1, version, 0)
         if (this := _object_of(machine)) and (older := _object_of(before)):
-            this.apply(Entries(1, (1,), (0,), b"\x00", (older.encode_schema(),)))
+            activation = older.encode_library_version(with_schema=True)
+            this.apply(Entries(1, (1,), (0,), b"\x00", (activation,)))
     if not _are_alike(before, after, old, new):
         yield "the releases begin with different states: change the state in a migration"
         return
@@ -189,17 +187,11 @@ def _are_alike(
     if (newer := _object_of(after)) and newer.schema and newer.schema.drops_values:
         # The states differ by intention, but it must not matter when a server was upgraded.
         return _restored(new, version, ours).state_digest() == after.state_digest()
-    if newer and _fields(after) != _fields(before):
+    if newer and after.state_digest() != before.state_digest():  # as the servers compare
         return False
     snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))
     expected = state_bytes(_restored(old, version, ours))
     return all(state_bytes(_restored(old, version, each)) == expected for each in snapshots)
-
-
-def _fields(machine: StateMachine) -> bytes:
-    """Return the state of an object, whether its release writes columns or translates a row."""
-    data = state_bytes(machine)
-    return data if isinstance(machine, OnDisk) else cbor2.dumps(plain_fields(data))
 
 
 def _restored(make: Callable[[], Any], version: int, snapshot: bytes) -> StateMachine:
