@@ -186,12 +186,19 @@ def _are_alike(
     version, ours = before.version, snapshot_bytes(before)
     if (newer := _object_of(after)) and newer.schema and newer.schema.drops_values:
         # The states differ by intention, but it must not matter when a server was upgraded.
-        return _restored(new, version, ours).state_digest() == after.state_digest()
-    if newer and after.state_digest() != before.state_digest():  # as the servers compare
+        return _compared(_restored(new, version, ours)) == _compared(after)
+    theirs = snapshot_bytes(after)  # first, because its error names a new field that was filled
+    if newer and _compared(after) != _compared(before):
         return False
-    snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))
-    expected = state_bytes(_restored(old, version, ours))
-    return all(state_bytes(_restored(old, version, each)) == expected for each in snapshots)
+    snapshots = theirs, snapshot_bytes(_restored(new, version, ours))
+    expected = _compared(_restored(old, version, ours))
+    return all(_compared(_restored(old, version, each)) == expected for each in snapshots)
+
+
+def _compared(machine: StateMachine) -> bytes:
+    """Return the digest of an object, which is what its servers compare, or else the state."""
+    replicated = _object_of(machine)
+    return state_bytes(machine) if replicated is None else replicated.state_digest()
 
 
 def _restored(make: Callable[[], Any], version: int, snapshot: bytes) -> StateMachine:
