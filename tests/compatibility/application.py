@@ -1,6 +1,6 @@
-"""The application of `test_rolling_upgrade`. Its class also runs with quorumkit 0.5.
+"""The application of `test_rolling_upgrade`. It also runs with the previous release of quorumkit.
 
-    python application.py class|registry NAME SERVERS
+    python application.py class|sqlite|registry NAME SERVERS APPLICATION_VERSION
 
 A process whose name is in SERVERS (`a=host:port,...`) is a server, and any other one is a client.
 All of them write all the time, and print what became of each write as a line of JSON. They carry
@@ -11,19 +11,23 @@ process, which fails the test.
 import json
 import logging
 import os
+import sqlite3
 import sys
-from contextlib import asynccontextmanager, suppress
-from itertools import count
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from itertools import count, cycle
+from pathlib import Path
 from typing import Any
 
 import trio
-from attrs import define, field
+from attrs import define, field, frozen
 
 import catalog
 import quorum
 import rumor
-from quorum.batteries import Dict, LeaseLost, Lock, hold
+from catalog.parts import Policy, Token, Tokens
+from quorum.batteries import Dict, LeaseLost, Lock, Schedules, Table, hold
 from quorum.health import check
+from quorum.settings import load_settings
 
 PAUSE_SECONDS = 0.5
 SALES_PER_PAUSE = 400
@@ -34,6 +38,8 @@ WRITERS = 2
 RAFT = quorum.Config(heartbeat=0.2, election_timeout=2.0, disk_grace=30.0)
 GOSSIP = rumor.Config.wan()
 """With these long timeouts, a busy machine does not look like a failed one."""
+LONG_LEASE_SECONDS = 60
+"""The lease of the lock that the first client holds from its start to its end."""
 
 
 def report(event: str, *details: object) -> None:
@@ -43,22 +49,46 @@ def report(event: str, *details: object) -> None:
 # The replicated class
 
 
+@frozen
+class Sale:
+    place: int
+
+
 @define
 class Shop:
-    sold: list[str] = field(factory=list)
+    sold: Table[str, Sale] = field(factory=Table)
+    """Its keys are not inserted in sorted order, which the digests of the releases could show."""
+    sales_count: int = 0
     prices: Dict[str, int] = field(factory=Dict)
     till: Lock = field(factory=Lock)
+    office: Lock = field(factory=Lock)
+    migrations: list[int] = field(factory=list)
 
     @quorum.command
     def sell(self, item: str) -> int:
-        self.sold.append(item)
-        return len(self.sold)
+        self.sales_count += 1
+        self.sold.put(item, Sale(self.sales_count))
+        return self.sales_count
 
     def sales(self) -> list[str]:
-        return list(self.sold)
+        items = sorted(self.sold, key=lambda item: self.sold[item].place)
+        assert len(items) == self.sales_count, "an item was sold twice"
+        return items
 
     def without_price(self, items: list[str]) -> list[str]:
         return [item for item in items if item not in self.prices]
+
+    def migrated(self) -> list[int]:
+        return self.migrations
+
+
+@define
+class NextShop(Shop):
+    """It is deployed together with the new library. Its version 2 is not the library's."""
+
+    @quorum.migration(2)
+    def note_migration(self) -> None:
+        self.migrations.append(2)
 
 
 class ShopUser:
@@ -82,6 +112,9 @@ class ShopUser:
         async with hold(self.shop.part(lambda shop: shop.till), lease=5) as token:
             yield int(token), lambda: token.seconds_left() > 0
 
+    def locked_throughout(self):
+        return hold(self.shop.part(lambda shop: shop.office), lease=LONG_LEASE_SECONDS)
+
     async def watch(self):
         async for number in self.shop.part(lambda shop: shop.prices).watch(Dict.__len__):
             yield number
@@ -90,32 +123,133 @@ class ShopUser:
         return {
             "sold": await self.shop.read(Shop.sales),
             "without_price": await self.shop.read(Shop.without_price, priced),
+            "migrations": await self.shop.read(Shop.migrated),
         }
 
 
 @asynccontextmanager
-async def open_class(name: str, servers: dict[str, str]):
+async def open_class(name: str, servers: dict[str, str], version: int):
+    shop = NextShop() if version == 2 else Shop()
     opening: Any = (
-        quorum.serve(Shop(), name=name, directory=name, members=servers, raft=RAFT)
+        quorum.serve(shop, name=name, directory=name, members=servers, raft=RAFT, cluster="shop")
         if name in servers
         else quorum.connect(servers.values(), Shop)
     )
-    async with opening as shop:
-        yield ShopUser(shop)
+    async with opening as handle:
+        yield ShopUser(handle)
+
+
+# SQLite
+
+
+class DatabaseUser:
+    """What a server or a client does with the database. Its locks are those of the schedules."""
+
+    unavailable, indeterminate = quorum.Unavailable, quorum.Indeterminate
+    lock_lost = (LeaseLost,)
+
+    def __init__(self, databases: list[str], schedules: Any, raft: Any) -> None:
+        self.databases, self.schedules, self.raft = cycle(databases), schedules, raft
+
+    async def run(self, statement: str, *values: str) -> list[Any]:
+        return await trio.to_thread.run_sync(self._run, next(self.databases), statement, values)
+
+    def _run(self, database: str, statement: str, values: tuple[str, ...]) -> list[Any]:
+        from quorum_sqlite import is_outcome_unknown  # noqa: PLC0415 - only this kind needs it
+
+        try:
+            with closing(sqlite3.connect(f"file:{database}?mode=rw", uri=True)) as db, db:
+                db.execute("CREATE TABLE IF NOT EXISTS sold (place INTEGER PRIMARY KEY, item)")
+                db.execute("CREATE TABLE IF NOT EXISTS prices (item PRIMARY KEY)")
+                return [value for (value,) in db.execute(statement, values)]
+        except sqlite3.OperationalError as error:
+            kind = self.indeterminate if is_outcome_unknown(error) else self.unavailable
+            raise kind(str(error)) from error
+
+    async def sell(self, item: str) -> int:
+        (place,) = await self.run("INSERT INTO sold VALUES (NULL, ?) RETURNING place", item)
+        return int(place)
+
+    async def set_price(self, item: str) -> None:
+        await self.run("INSERT INTO prices VALUES (?)", item)
+
+    @asynccontextmanager
+    async def locked(self):
+        async with hold(self.schedules, name="till", lease=5) as token:
+            yield int(token), lambda: token.seconds_left() > 0
+
+    def locked_throughout(self):
+        return hold(self.schedules, name="office", lease=LONG_LEASE_SECONDS)
+
+    async def watch(self):
+        """A database has no watches, so this process watches a lock that it takes and releases."""
+        name, token = next(items), 0
+        async for is_free in self.schedules.watch(Schedules.is_free, name):
+            yield is_free
+            if is_free:
+                token, _ = await self.schedules.do(Schedules.acquire, name, name, 60.0)
+            else:
+                await self.schedules.do(Schedules.release, name, token)
+
+    async def contents(self, priced: list[str]) -> dict[str, Any]:
+        return {
+            "sold": await self.run("SELECT item FROM sold ORDER BY place"),
+            "without_price": sorted({*priced} - {*await self.run("SELECT item FROM prices")}),
+        }
+
+
+@asynccontextmanager
+async def open_sqlite(name: str, servers: dict[str, str], _version: int):
+    from quorum_sqlite.server import open_database  # noqa: PLC0415 - only this kind needs it
+
+    async with AsyncExitStack() as stack:
+        raft, databases = None, [f"{one}.db" for one in ([name] if name in servers else servers)]
+        if name in servers:
+            given: Any = {"name": name, "directory": name, "members": servers, "raft": RAFT}
+            settings = load_settings(default_cluster="sqlite", **given)
+            raft = await stack.enter_async_context(open_database(settings, Path(*databases)))
+        schedules = await stack.enter_async_context(quorum.connect(servers.values(), Schedules))
+        yield DatabaseUser(databases, schedules, raft)
 
 
 # The registry
+
+ROOT_TOKEN, APPLICATION_TOKEN = (f"{digit * 8}-1111-1111-1111-111111111111" for digit in "ab")
+POLICY = Policy(
+    "cccccccc-1111-1111-1111-111111111111",
+    "shop",
+    """
+    feature "shop" { policy = "write" }
+    key_prefix "" { policy = "write" }
+    session_prefix "" { policy = "write" }
+    service "shop" { policy = "write" }
+    node_prefix "" { policy = "read" }
+    """,
+)
+ACCESS = catalog.AccessConfig(
+    enabled=True, default_policy="deny", initial_management=ROOT_TOKEN, agent=ROOT_TOKEN
+)
+GOSSIP_KEY = "A" * 43 + "="
+for_the_shop = catalog.needs(catalog.Need("shop", catalog.WRITE))
 
 
 @define
 class ShopRegistry(catalog.Registry):
     sold: list[str] = field(factory=list)
+    offices: catalog.KeptTable[str] = field(factory=catalog.KeptTable)
 
+    @for_the_shop
     @quorum.command
     def sell(self, item: str) -> int:
         self.sold.append(item)
         return len(self.sold)
 
+    @for_the_shop
+    @quorum.command
+    def occupy(self, office: str, holder: catalog.Holder) -> None:
+        self.offices.hold(office, office, holder, ttl=LONG_LEASE_SECONDS)
+
+    @for_the_shop
     def sales(self) -> list[str]:
         return list(self.sold)
 
@@ -128,7 +262,18 @@ class RegistryUser:
     """A session ends, or is refused, while gossip says that its node has failed."""
 
     def __init__(self, registry: Any) -> None:
-        self.registry, self.raft = registry, getattr(registry, "server", None)
+        self.registry, self.anonymous = registry.with_token(APPLICATION_TOKEN), registry
+
+    @property
+    def raft(self) -> Any:
+        return self.anonymous.server
+
+    async def wait_for_token(self) -> None:
+        while True:
+            with suppress(catalog.PermissionDenied, catalog.Unavailable):
+                await self.registry.read(ShopRegistry.sales)
+                return
+            await trio.sleep(PAUSE_SECONDS)
 
     async def sell(self, item: str) -> int:
         return int(await self.registry.do(ShopRegistry.sell, item))
@@ -142,12 +287,18 @@ class RegistryUser:
         async with self.registry.lock("till", ttl=10, lock_delay=1) as held:
             yield held.token.lock_index, lambda: not held.lost
 
+    def locked_throughout(self):
+        return self.registry.keep(ShopRegistry.occupy, "office", exclusive=True)
+
     async def watch(self):
         async with self.registry.subscribe_keys("prices/") as prices:
             async for _ in prices:
                 yield len(prices.view)
 
     async def contents(self, priced: list[str]) -> dict[str, Any]:
+        with suppress(catalog.PermissionDenied):
+            await self.anonymous.put("stolen", b"")
+            raise AssertionError("a caller without a token may write")
         keys = set(await self.registry.keys("prices/"))
         shops = await self.registry.lookup("shop", healthy=False)
         return {
@@ -158,11 +309,13 @@ class RegistryUser:
 
 
 @asynccontextmanager
-async def open_registry(name: str, servers: dict[str, str]):
-    addresses = list(servers.values())
+async def open_registry(name: str, servers: dict[str, str], _version: int):
+    addresses, files = list(servers.values()), [Path("ca.pem"), *[Path(f"{name}.pem")] * 2]
     if name.endswith("client"):
-        async with catalog.connect(addresses, ShopRegistry, wait=True, hold=60) as client:
-            yield RegistryUser(client)
+        options: Any = {"trust": catalog.Trust(*files), "wait": True, "hold": 60}
+        async with catalog.connect(addresses, ShopRegistry, **options) as client:
+            await (user := RegistryUser(client)).wait_for_token()
+            yield user
         return
     is_first_start = not await trio.Path(name).exists()
     config = catalog.AgentConfig(
@@ -175,17 +328,36 @@ async def open_registry(name: str, servers: dict[str, str]):
         data_dir=name,
         raft=RAFT,
         gossip=GOSSIP,
+        tls_ca=files[0],
+        tls_cert=files[1],
+        tls_key=files[2],
+        encrypt=GOSSIP_KEY,
+        acl=ACCESS,
     )
     async with catalog.open_catalog(config, ShopRegistry()) as agent:
+        user = RegistryUser(agent)
+        if is_first_start and name == min(servers):
+            await create_token(agent.with_token(ROOT_TOKEN))
+        await user.wait_for_token()
         if is_first_start:  # later, the agent must find the service in its directory
             with suppress(catalog.Unavailable, catalog.Indeterminate):  # the agent repeats it
-                await agent.register(catalog.Service("shop", id=name, port=80), keep=True)
-        yield RegistryUser(agent)
+                await user.registry.register(catalog.Service("shop", id=name, port=80), keep=True)
+        yield user
+
+
+async def create_token(manager: Any) -> None:
+    token = Token(POLICY.id, APPLICATION_TOKEN, policies=[POLICY.id])
+    while True:  # until the cluster has formed
+        with suppress(catalog.PermissionDenied, catalog.Unavailable, catalog.Indeterminate):
+            await manager.do(Tokens.set_policy, POLICY)
+            await manager.do(Tokens.set_token, token)
+            return
+        await trio.sleep(PAUSE_SECONDS)
 
 
 # The work of each process
 
-User = ShopUser | RegistryUser
+User = ShopUser | DatabaseUser | RegistryUser
 items = (f"{os.getpid()}-{number}" for number in count())
 
 
@@ -217,6 +389,13 @@ async def write_under_lock(user: User) -> None:
     except user.lock_lost as error:
         report("lock_lost", str(error))
     await trio.sleep(2 * PAUSE_SECONDS)  # so that the others get the lock, too
+
+
+async def hold_throughout(user: User) -> None:
+    """If the lock is lost, the error ends the process."""
+    async with user.locked_throughout():
+        report("holding")
+        await trio.sleep_forever()
 
 
 async def watch(user: User) -> None:
@@ -269,13 +448,15 @@ async def read(user: User, priced: list[str]) -> dict[str, Any]:
 ORDERS: dict[str, Any] = {
     one.__name__: one for one in (become_ready, compare, follow, drop_log, read)
 }
+OPENINGS: dict[str, Any] = {"class": open_class, "sqlite": open_sqlite, "registry": open_registry}
 
 
-async def main(kind: str, name: str, members: str) -> None:
+async def main(kind: str, name: str, members: str, version: str) -> None:
     report("imported", quorum.__file__)
     servers = dict(member.split("=") for member in members.split(","))
-    opening = open_class if kind == "class" else open_registry
-    async with opening(name, servers) as user, trio.open_nursery() as nursery:
+    async with OPENINGS[kind](name, servers, int(version)) as user, trio.open_nursery() as nursery:
+        if name == "first-client":
+            nursery.start_soon(repeat, hold_throughout, user)
         for work in [write] * WRITERS + [watch] + [write_under_lock] * name.endswith("client"):
             nursery.start_soon(repeat, work, user)
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
@@ -284,6 +465,14 @@ async def main(kind: str, name: str, members: str) -> None:
         nursery.cancel_scope.cancel()
 
 
+def clock_for(kind: str) -> trio.abc.Clock | None:
+    if kind != "sqlite":
+        return None
+    from quorum_sqlite.server import LeaseClock  # noqa: PLC0415 - only this kind needs it
+
+    return LeaseClock()
+
+
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    trio.run(main, sys.argv[1], sys.argv[2], sys.argv[3])
+    trio.run(main, *sys.argv[1:], clock=clock_for(sys.argv[1]))

@@ -1,4 +1,4 @@
-"""The samples of released versions."""
+"""Released versions: their samples, and the code of the previous one."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.releases import Library, previous_release
 from tests.compatibility.write_samples import SAMPLES
 
 
@@ -15,6 +16,11 @@ from tests.compatibility.write_samples import SAMPLES
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A copy of the samples of one release."""
     return unpacked(request.param, tmp_path)
+
+
+@pytest.fixture(scope="session")
+def old(tmp_path_factory: pytest.TempPathFactory) -> Library:
+    return previous_release(tmp_path_factory.mktemp("old"))
 
 
 def unpacked(release: str, folder: Path) -> Path:

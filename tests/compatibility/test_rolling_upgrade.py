@@ -1,74 +1,50 @@
-"""A cluster of the real quorumkit 0.5.0 is upgraded, with one clean stop of all servers.
+"""A cluster of the real previous release is upgraded server by server, under load.
 
-It is then restarted server by server under writes, which is how later releases will be upgraded. A
-registry of 0.5 cannot be upgraded in place, so a new one has only that second step.
-
-Each server and client is a process of `application.py`. The old ones import the library as it was
-released, which is taken from the history of this repository.
+Each server and client is a process of `application.py`, which writes, watches and takes locks. The
+first client never leaves the previous release, and the second one begins with the new one.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from io import BytesIO
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
-from zipfile import ZipFile
 
 import pytest
+import trustme
 
-import quorum
 from quorumkit import free_ports
+from tests.compatibility.application import ROOT_TOKEN
+from tests.compatibility.releases import NEW, Library
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(sys.platform == "win32", reason="it has only been tried with POSIX signals"),
 ]
 
-ROOT = Path(__file__).parents[2]
-OLD_VERSION, OLD_COMMIT = "0.5.0", "05dc7b54"
-NEW = Path(quorum.__file__).parents[1]
-SERVERS = ("ann", "bob", "cem")
+SERVERS = ANN, BOB, CEM = ("ann", "bob", "cem")
 CLIENTS = ("first-client", "second-client")
 PATIENCE_SECONDS = 180
 """A wait that takes longer has failed, however busy the machine is."""
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with what the wheel of the old release installs. It needs no other dependencies."""
-    command = ["git", "archive", "--format=zip", f"{OLD_COMMIT}:src"]
-    try:
-        archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
-    except (FileNotFoundError, subprocess.CalledProcessError):
-        pytest.skip(f"it needs git and a clone with the commit {OLD_COMMIT}, release {OLD_VERSION}")
-    folder = tmp_path_factory.mktemp("old")
-    ZipFile(BytesIO(archive)).extractall(folder)
-    metadata = folder / f"quorumkit-{OLD_VERSION}.dist-info" / "METADATA"
-    metadata.parent.mkdir()
-    metadata.write_text(f"Metadata-Version: 2.4\nName: quorumkit\nVersion: {OLD_VERSION}\n")
-    return folder
-
-
 class Process:
-    """One run of the application, with the library in the folder `library`."""
+    """One run of the application, with one release of the library."""
 
-    def __init__(self, arguments: list[str], library: Path, output: Path) -> None:
+    def __init__(self, arguments: list[str], library: Library, output: Path) -> None:
         self.library = library
         self.output, self.log = output.with_suffix(".json"), output.with_suffix(".log")
-        environment = os.environ | {"PYTHONPATH": str(library), "PYTHONDONTWRITEBYTECODE": ""}
         with self.output.open("w") as stdout, self.log.open("w") as stderr:
             self.child = subprocess.Popen(
                 [sys.executable, Path(__file__).with_name("application.py"), *arguments],
                 cwd=output.parent,
-                env=environment,
+                env=library.environment,
                 stdin=subprocess.PIPE,
                 stdout=stdout,
                 stderr=stderr,
@@ -87,7 +63,7 @@ class Process:
 
 
 class Cluster:
-    """The processes of a class or of a registry, and what an operator does with them."""
+    """The processes of one kind of application, and what an operator does with them."""
 
     def __init__(self, kind: str, folder: Path) -> None:
         self.kind, self.folder = kind, folder
@@ -96,9 +72,10 @@ class Cluster:
         self.running: dict[str, Process] = {}
         self.started: list[Process] = []
 
-    def start(self, name: str, library: Path) -> None:
+    def start(self, name: str, library: Library) -> None:
         output = self.folder / f"{len(self.started):02}-{name}"
-        self.running[name] = Process([self.kind, name, self.members], library, output)
+        version = "2" if library is NEW else "1"  # of the application
+        self.running[name] = Process([self.kind, name, self.members, version], library, output)
         self.started.append(self.running[name])
 
     def stop(self, name: str, *, kill: bool = False) -> None:
@@ -120,12 +97,6 @@ class Cluster:
                     assert process.child.poll() is None, process.log.read_text()
                 assert time.monotonic() < deadline, f"{name} has not reported {kind!r}"
                 time.sleep(0.1)
-
-    def wait_for_log(self, name: str, text: str) -> None:
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while text not in self.running[name].log.read_text():
-            assert time.monotonic() < deadline, f"{name} has not logged {text!r}"
-            time.sleep(0.1)
 
     def order(self, names: Sequence[str], *order: object) -> list[Any]:
         """Let these processes carry out an order of `application.ORDERS`; return their results."""
@@ -150,28 +121,38 @@ class Cluster:
         self.order([one for one in SERVERS if one in self.running], "follow", name)
         self.wait_for_writes()
 
-    def roll_out(self, library: Path) -> None:
-        """Restart each server with this library while it leads, and then let it lead again.
+    def restart(self, name: str, library: Library, *, kill: bool = False) -> None:
+        """Stop a server while it leads, start it with this library, and let it lead again.
 
-        The first server returns to a leader that has no log for it, so it gets a snapshot of the
-        other release. The second one is killed, so it replays a journal of the other release.
+        After a clean stop it gets a snapshot from the next server, which may run the other release.
+        After a kill it replays the journal that it wrote with its former release.
         """
-        for name in SERVERS:
-            self.make_leader(name)
-            self.stop(name, kill=name == SERVERS[1])
-            if name == SERVERS[0]:
-                self.make_leader(SERVERS[1])
-                self.order(SERVERS[1:], "drop_log")
-            self.start(name, library)
-            self.order([name], "become_ready")
-            self.make_leader(name)
-            if name == SERVERS[0]:
-                self.order(SERVERS, "compare")  # this server against two of the other release
-                if "agent" in self.running:
-                    self.stop("agent")
-                    self.start("agent", library)
+        self.make_leader(name)
+        self.stop(name, kill=kill)
+        if not kill:
+            others = [one for one in SERVERS if one != name]
+            self.make_leader(others[0])
+            self.order(others, "drop_log")
+        self.start(name, library)
+        self.order([name], "become_ready")
+        self.make_leader(name)
         self.order(SERVERS, "compare")
-        self.check_contents()
+
+    def command(self, library: Library, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run the command `quorum` of a release. `SERVERS` stands for the way to the cluster."""
+        line = [sys.executable, "-m", "quorum"]
+        for argument in arguments:
+            line += [self.members] if argument == "SERVERS" else [argument]
+        if self.kind == "registry" and "SERVERS" in arguments:
+            line += ["--tls", "first-client.pem", "first-client.pem", "ca.pem"]
+            line += ["--token-file", "token"] if "backup" in arguments else []
+        options: Any = {"cwd": self.folder, "env": library.environment, "text": True}
+        return subprocess.run(line, capture_output=True, check=False, **options)
+
+    def wait_for_status(self, text: str) -> None:
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while text not in (said := self.command(NEW, "status", "SERVERS").stderr):
+            assert time.monotonic() < deadline, said
 
     def check_contents(self) -> None:
         """Each process reads each acknowledged write once, where its writer was told it is."""
@@ -183,43 +164,91 @@ class Cluster:
             assert [] == [item for item, place in acknowledged if places.get(item) != place]
             assert [] == [item for (item,) in refused if item in places]
             assert [] == contents["without_price"]
+            if self.kind == "class":
+                assert [2] == contents["migrations"]
             if self.kind == "registry":
                 assert ["agent", *SERVERS] == contents["services"]
 
 
-@pytest.fixture(params=["class", "registry"])
-def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
+def write_credentials(folder: Path) -> None:
+    """Write each process's certificate and key, and an operator's token, for the registry."""
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(folder / "ca.pem")
+    roles = dict.fromkeys(SERVERS, "server") | dict.fromkeys(CLIENTS, "user") | {"agent": "client"}
+    for name, role in roles.items():
+        issued = authority.issue_cert(name, f"{role}.dc1.catalog")
+        issued.private_key_and_cert_chain_pem.write_to_path(folder / f"{name}.pem")
+    (folder / "token").write_text(ROOT_TOKEN)
+
+
+@pytest.fixture(params=["class", "sqlite", "registry"])
+def cluster(request: pytest.FixtureRequest, tmp_path: Path, old: Library) -> Iterator[Cluster]:
+    """Runs the previous release, and has acknowledged writes."""
     cluster = Cluster(request.param, tmp_path)
-    yield cluster
-    for process in cluster.started:
-        process.end(kill=True)
-        print(f"--- {process.log.name}, {process.library}\n{process.log.read_text()[-3000:]}")
+    if cluster.kind == "sqlite":
+        old.compile_sqlite_extension()
+    write_credentials(tmp_path)
+    try:
+        for name in [*SERVERS, *(["agent"] if cluster.kind == "registry" else [])]:
+            cluster.start(name, old)
+        cluster.order(SERVERS, "become_ready")
+        cluster.start(CLIENTS[0], old)
+        cluster.start(CLIENTS[1], NEW)
+        cluster.wait_for_more_than({(CLIENTS[0], "holding"): 0})
+        yield cluster
+    finally:
+        for process in cluster.started:
+            process.end(kill=True)
+            print(f"--- {process.log.name}, {process.library}\n{process.log.read_text()[-3000:]}")
 
 
 def test_a_cluster_of_the_previous_release_is_upgraded(cluster, old):
-    """No acknowledged write is lost or doubled. A server that is upgraded alone is refused."""
-    everybody = [*SERVERS, *(["agent"] if cluster.kind == "registry" else []), *CLIENTS]
-    if cluster.kind == "class":
-        for name in everybody:
-            cluster.start(name, old)
-        cluster.order(SERVERS, "become_ready")
-        cluster.wait_for_writes()
+    """It goes back once halfway. No acknowledged write is lost, and no lock is shared."""
+    cluster.restart(ANN, NEW)
+    if cluster.kind == "registry":  # until now it was older than a server; now it is newer
+        cluster.stop("agent")
+        cluster.start("agent", NEW)
+    cluster.restart(BOB, NEW, kill=True)
+    cluster.wait_for_status("library version 1. For version 2, upgrade quorumkit on cem.")
+    cluster.restart(BOB, old)
+    cluster.restart(CEM, NEW)
+    assert 0 == cluster.command(NEW, "backup", "save", "SERVERS", "before").returncode
+    cluster.restart(BOB, NEW)
+    cluster.wait_for_status("The cluster uses library version 2.\n")
+    cluster.wait_for_writes()
+    cluster.order(SERVERS, "compare")
+    cluster.check_contents()
 
-        cluster.stop("ann")
-        cluster.start("ann", NEW)
-        cluster.wait_for_log("ann", "speaks version 7 of the Raft protocol")
-        for name in reversed(everybody):
-            cluster.stop(name)
-    for name in everybody:
-        cluster.start(name, NEW)
-    cluster.order(SERVERS, "become_ready")
-    cluster.roll_out(NEW)
+    check_locks(cluster)
+    for process in cluster.started:
+        assert [[str(process.library.quorum / "__init__.py")]] == process.events("imported")
+        lines = process.log.read_text().splitlines()
+        assert [] == [line for line in lines if " ERROR " in line or " differs" in line]
+    check_there_is_no_way_back(cluster, old)
 
+
+def check_locks(cluster: Cluster) -> None:
+    assert 1 == len(cluster.events("holding"))
     turns = sorted(cluster.events("held"), key=lambda turn: turn[1])
     for (token, _, last), (next_token, next_first, _) in pairwise(turns):
         assert token < next_token
         assert last < next_first, "two clients had the lock at once"
-    for process in cluster.started:
-        assert [[str(process.library / "quorum" / "__init__.py")]] == process.events("imported")
-        lines = process.log.read_text().splitlines()
-        assert [] == [line for line in lines if " ERROR " in line or " differs" in line]
+
+
+def check_there_is_no_way_back(cluster: Cluster, old: Library) -> None:
+    """The previous release refuses a directory and a new backup, but takes the earlier backup."""
+    cluster.stop(CEM, kill=True)
+    cluster.start(CEM, old)
+    refusing = cluster.running.pop(CEM)
+    assert 0 != refusing.child.wait(PATIENCE_SECONDS)
+    assert "MachineTooOld" in (log := refusing.log.read_text()) or "UnreadableCall" in log
+    cluster.start(CEM, NEW)
+    cluster.order([CEM], "become_ready")
+    cluster.check_contents()
+
+    assert 0 == cluster.command(NEW, "backup", "save", "SERVERS", "after").returncode
+    place = "--name", ANN, "--cluster", "any"
+    assert 0 == cluster.command(old, "backup", "restore", "before", "a", *place).returncode
+    if cluster.kind != "sqlite":  # its backup is refused only when the server starts
+        said = cluster.command(old, "backup", "restore", "after", "b", *place).stderr
+        assert "use the later release" in said

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from quorum import Moment
 from quorum._calls import retry
 from quorum._core.extensions import versions
@@ -145,3 +147,24 @@ def inner_commands_share_an_index(patch):
 def rollback_refuses_nothing(patch):
     """The servers ignore that a member has gone back to an earlier release."""
     patch.setattr("quorum._objects.other_releases.OtherReleases.refusal", lambda *_: "")
+
+
+LIBRARY = "tests/quorum/calls/test_library_version.py"
+ROLLOUTS = "tests/compatibility/test_rollouts.py"
+
+
+@broken(Named(f"{LIBRARY}::test_the_version_rises_once_all_members_run_one_release"))
+def library_version_rises_early(patch):
+    """The first leader uses the new behaviours, although a member may lack them."""
+    encode = Replicated.encode_library_version
+    patch.setattr(Replicated, "encode_schema", lambda self: encode(self, with_schema=True))
+
+
+@broken(Named(f"{ROLLOUTS}::test_a_rehearsal_shares_nothing_with_the_state"))
+def rehearsal_shares_values(patch):
+    """The leader migrates the values that `deepcopy` shares twice."""
+
+    def sabotaged(self, version):
+        self._migrate(deepcopy(self.state), Moment(), version)
+
+    patch.setattr(Replicated, "_rehearse", sabotaged)

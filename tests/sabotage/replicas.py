@@ -147,6 +147,12 @@ def tied_leader_sends_its_state(patch):
     patch.setattr(outvoted, "withhold_snapshots", lambda _: None)
 
 
+@broken(Named(COMPARISON + "test_a_tie_replaces_nothing_until_an_operator_chooses"))
+def tied_server_answers_reads(patch):
+    """Linearizable reads return another result on each server."""
+    patch.setattr(outvoted, "withhold", outvoted.withhold_snapshots)
+
+
 @broken(Named(COMPARISON + "test_restarts_and_snapshots_raise_no_alarm"))
 def digest_under_the_wrong_index(patch):
     """A restarted server reports its state as that of the entry before."""

@@ -306,3 +306,14 @@ def test_show_prints_the_object_or_one_field(capsys):
         assert capsys.readouterr().out == '"19"\n'
         assert main(["show", address, "order"]) == 1
         assert "it has orders" in capsys.readouterr().err
+
+
+def test_show_prints_a_servers_own_state_without_a_read_barrier(capsys, monkeypatch):
+    """The runbook needs that in a tie, when every barrier fails."""
+    address, options = parts()
+    with blocking.open_replica("a", Shop(), **options) as shop:
+        shop.do(Shop.add, 1)
+        monkeypatch.setattr("quorum.Server.read_barrier", None)
+        assert main(["show", "--stale", address, "orders.0.total"]) == 0
+        assert capsys.readouterr().out == '"19"\n'
+        monkeypatch.undo()

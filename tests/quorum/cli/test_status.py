@@ -131,3 +131,26 @@ def test_status_ends_with_how_many_servers_can_be_lost(monkeypatch, capsys, memb
     *_, before, last = "".join(capsys.readouterr()).splitlines()
     assert last.startswith(f"The cluster can lose {ending}")
     assert (len(members.voters) == 2) == ("Two voters fail more often than one" in before)
+
+
+@pytest.mark.parametrize(
+    ("versions", "line"),
+    [
+        ([(2, 2), (1, 2)], "The cluster uses library version 2."),
+        ([(1, 2), (1, 1)], "library version 1. For version 2, upgrade quorumkit on b."),
+        ([(1, 2), (1, 2)], "Version 2 waits until all members run the same release."),
+    ],
+)
+def test_status_shows_the_library_version(monkeypatch, capsys, versions, line):
+    """Each server reports the version that it uses, and the newest one that it supports."""
+
+    async def answers(*_):
+        return {
+            (name, 7000): Greeting(Members(voters=("a", "b")), name, "a", True, "", "", (), "", *it)
+            for name, it in zip("ab", versions, strict=True)
+        }
+
+    monkeypatch.setattr(status, "greet_all", answers)
+    main(["status", "a:7000"])
+
+    assert capsys.readouterr().err.splitlines()[0].endswith(line)

@@ -279,15 +279,17 @@ async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, mo
 @pytest.mark.long
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
 async def test_a_tie_replaces_nothing_until_an_operator_chooses(autojump_clock, names):
-    """Nothing else shows which state is right. The servers answer meanwhile, and are not ready."""
+    """Nothing else shows which state is right. Meanwhile the servers serve only stale reads."""
     async with running(names=names) as (cluster, _, (chosen, *_)):
         before = {name: at if len(names) % 2 else at % 2 for at, name in enumerate(names)}
         for name, total in before.items():
             cluster.machines[name].total = total
         await trio.sleep(12)
-        assert before == await totals(cluster)
-        for server in cluster.servers.values():
-            assert "quorum accept" in check(server.statistics()).why
+        for name, replica in cluster.replicas.items():
+            assert before[name] == await replica.look(lambda ledger: ledger.total)
+            assert "quorum accept" in check(replica.server.statistics()).why
+            with pytest.raises(StateDiffers, match='"Replicas differ" in the runbook'):
+                await replica.read(lambda ledger: ledger.total)
 
         loop_of(cluster.servers[chosen]).inbox.put(StateAccepted())
         await trio.sleep(12)

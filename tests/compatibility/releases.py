@@ -1,0 +1,60 @@
+"""The code of this release, and that of the previous one from the history of the repository."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from io import BytesIO
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+from attrs import frozen
+
+OLD_VERSION, OLD_COMMIT = "0.6.0", "91bd3de0"
+SOURCE_FOLDERS = ("src", "apps/agent/src", "apps/balancer/src", "apps/sqlite/src")
+
+
+@frozen
+class Library:
+    """The source tree of one release."""
+
+    root: Path
+
+    @property
+    def quorum(self) -> Path:
+        return self.root / "src" / "quorum"
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables with which a Python process imports this release."""
+        path = os.pathsep.join(str(self.root / folder) for folder in SOURCE_FOLDERS)
+        return os.environ | {"PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": ""}
+
+    def folder_of(self, package: str) -> Path:
+        folders = (self.root / folder / package for folder in SOURCE_FOLDERS)
+        return next(folder for folder in folders if folder.is_dir())
+
+    def compile_sqlite_extension(self) -> None:
+        command = ["cc", "-shared", "-fPIC", "-pthread", "-o", "libvfs.so", "vfs.c", "-ldl"]
+        try:
+            subprocess.run(command, cwd=self.folder_of("quorum_sqlite"), check=True)
+        except FileNotFoundError:
+            pytest.skip("the SQLite extension of the previous release needs a C compiler")
+
+
+NEW = Library(Path(__file__).resolve().parents[2])
+
+
+def previous_release(folder: Path) -> Library:
+    """Unpack the previous release into a folder. It needs no other dependencies than this one."""
+    command = ["git", "archive", "--format=zip", OLD_COMMIT, *SOURCE_FOLDERS]
+    try:
+        archive = subprocess.run(command, cwd=NEW.root, capture_output=True, check=True).stdout
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        pytest.skip(f"it needs git and a clone with the commit {OLD_COMMIT}, release {OLD_VERSION}")
+    ZipFile(BytesIO(archive)).extractall(folder)
+    metadata = folder / "src" / f"quorumkit-{OLD_VERSION}.dist-info" / "METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text(f"Metadata-Version: 2.4\nName: quorumkit\nVersion: {OLD_VERSION}\n")
+    return Library(folder)

@@ -1,0 +1,156 @@
+"""Generate a log of random commands, and describe the result and the state after each entry.
+
+    python replay.py batteries|registry LOG SEED
+
+The previous release runs this program, which saves the log in the file LOG. The test then calls
+`replay` for the very same bytes. So this file may use only names that both releases have.
+"""
+
+import inspect
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from hashlib import sha256
+from pathlib import Path
+from random import Random
+from runpy import run_path
+from typing import Any, get_args, get_origin
+
+import cbor2
+from attrs import Factory, define, frozen
+
+import catalog
+import quorum
+from catalog.parts import Policy, SessionRecord, Token
+from quorum import batteries
+from quorum.lowlevel import Entries, Failed, Replicated
+
+# Importing its package would load private modules, which the previous release may lack.
+_names = run_path(str(Path(__file__).parents[1] / "simulation" / "registry" / "extremes.py"))
+Extremes: Any = _names["Extremes"]
+Impossible = _names["Impossible"]
+
+ROUNDS = 25
+"""Each round makes the usual calls, so that there are rows to change, and then random ones."""
+RANDOM_CALLS = 20
+RESTART_ENTRIES = 97
+"""The state is replaced by its snapshot after each multiple of this many entries."""
+ENTRY_MILLISECONDS = 500
+ID = "01111111-1111-1111-1111-111111111111"
+
+
+@frozen
+class Row:
+    name: str
+    tags: tuple[str, ...]
+
+
+@define
+class Batteries:
+    counter: batteries.Counter = Factory(batteries.Counter)
+    mapping: batteries.Dict[str, int] = Factory(batteries.Dict)
+    members: batteries.Set[str] = Factory(batteries.Set)
+    queue: batteries.Queue[str] = Factory(batteries.Queue)
+    value: batteries.Value[str] = Factory(lambda: batteries.Value(""))
+    leases: batteries.Leases[str] = Factory(batteries.Leases)
+    lock: batteries.Lock = Factory(batteries.Lock)
+    schedules: batteries.Schedules = Factory(batteries.Schedules)
+    table: batteries.Table[str, Row] = Factory(batteries.Table)
+
+
+def new_registry() -> Any:
+    from catalog_agent.registry import AgentRegistry  # noqa: PLC0415 - an application
+
+    @define
+    class Registry(AgentRegistry):
+        workers: catalog.KeptTable[str] = Factory(catalog.KeptTable)
+
+        @quorum.command
+        def offer(self, name: str, holder: catalog.Holder) -> None:
+            self.workers.hold(name, name, holder, ttl=10)
+
+    return Registry()
+
+
+STATES: dict[str, Any] = {"batteries": Batteries, "registry": new_registry}
+
+USUAL_CALLS: dict[str, list[tuple[Any, ...]]] = {
+    "batteries": [("leases.put", "a", "", 10.0), ("schedules.add_worker", "a", "a", "60")],
+    "registry": [
+        ("services.register_agent", catalog.Node("a", "10.0.0.1")),
+        ("services.register_service", "a", catalog.Service("a", checks=[catalog.TtlCheck(10)])),
+        ("sessions.create", SessionRecord("a", "a", ttl=10, lock_delay=2, node_checks=())),
+        ("keys.acquire", "a", b"", "a"),
+        ("tokens.set_policy", Policy(ID, "a", 'key_prefix "" { policy = "read" }')),
+        ("tokens.set_token", Token(ID, "a", policies=[ID])),
+        ("offer", "a", catalog.Holder("a")),
+    ],
+}
+
+
+class Arguments(Extremes):  # type: ignore[misc]
+    """Also draws the types of the batteries, and numbers that may be tokens or versions."""
+
+    newest_index = 1
+
+    def _candidates(self, kind: Any) -> list[Any]:
+        random = self._random
+        if kind is int and random.random() < 0.6:
+            return [max(0, self.newest_index - random.randrange(30))]
+        if kind is float and random.random() < 0.6:
+            return [random.choice([1.0, 10.0])]
+        if kind is datetime:
+            return [datetime(2026, 1, 1, tzinfo=UTC) + timedelta(minutes=random.randrange(3))]
+        if get_origin(kind) is list:
+            return [[self.draw(*get_args(kind)) for _ in range(random.randrange(3))]]
+        return list(super()._candidates(kind))
+
+
+def draw_log(kind: str, random: Random) -> Iterator[bytes]:
+    machine, arguments = Replicated(STATES[kind]()), Arguments(random, ("a", "a", "b", "service:a"))
+    names = sorted(
+        name for name in machine.command_names if name.count(".") <= 1
+    )  # no inner tables
+    yield (activation := machine.encode_schema(numbering=True))
+    machine.apply(_entry(1, activation))
+    for _ in range(ROUNDS):
+        for name, *args in USUAL_CALLS[kind]:
+            arguments.newest_index += 1
+            yield machine.encode_call(*machine.find_by_name(name), args, {})
+        for name in random.sample(names, RANDOM_CALLS):
+            path, command = machine.find_by_name(name)
+            _self, *parameters = inspect.signature(command.method).parameters.values()
+            with suppress(Impossible):
+                drawn = {
+                    one.name: arguments.draw(command._hints[one.name])
+                    for one in parameters
+                    if one.default is one.empty or (one.name != "at" and random.random() < 0.3)
+                }
+                arguments.newest_index += 1
+                yield machine.encode_call(path, command, (), drawn)
+
+
+def replay(kind: str, log: list[bytes]) -> Iterator[str]:
+    """Yield a line for each entry: its command, its result, and a hash of the state's digest."""
+    machine = Replicated(STATES[kind]())
+    for index, call in enumerate(log, 1):
+        (result,) = machine.apply(_entry(index, call))
+        outcome = ascii(result.reason) if isinstance(result, Failed) else _hash(result)
+        if index % RESTART_ENTRIES == 0:
+            machine.restore(machine.snapshot())
+        yield f"{index} {cbor2.loads(call)[0]} {outcome} {_hash(machine.state_digest())}"
+
+
+def _entry(index: int, call: bytes) -> Entries:
+    return Entries(index, (1,), (ENTRY_MILLISECONDS * index,), b"\0", (call,))
+
+
+def _hash(value: object) -> str:
+    return sha256(repr(value).encode()).hexdigest()[:12]
+
+
+if __name__ == "__main__":
+    entries = list(draw_log(sys.argv[1], Random(int(sys.argv[3]))))
+    Path(sys.argv[2]).write_bytes(cbor2.dumps(entries))
+    print(*replay(sys.argv[1], entries), sep="\n")

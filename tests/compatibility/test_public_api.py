@@ -1,0 +1,63 @@
+"""Programs for the previous release keep working: griffe finds no breaking change of the API."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+
+from tests.compatibility.releases import NEW
+
+pytestmark = pytest.mark.long
+
+PACKAGES = ("quorum", "rumor", "catalog", "quorumkit", "catalog_balancer", "quorum_sqlite")
+IGNORED = ("ATTRIBUTE_CHANGED_VALUE", "CLASS_REMOVED_BASE")
+"""Moving a private module causes these too."""
+
+
+def breaking_changes(old: Path, new: Path) -> list[str]:
+    """Return a line for each change between two folders of a package that can break a program."""
+    found = import_module("griffe").find_breaking_changes(load(old), load(new))
+    return [one.explain() for one in found if one.kind.name not in IGNORED]
+
+
+def load(package: Path) -> Any:
+    """Turn the stubs into ordinary modules first, because griffe does not see our lazy exports."""
+    with TemporaryDirectory() as folder:
+        for stub in copy_of(package, Path(folder)).rglob("*.pyi"):
+            text = stub.read_text()
+            names = re.findall(r" as (\w+)", text)
+            stub.replace(stub.with_suffix(".py")).write_text(f"{text}\n__all__ = {names}\n")
+        options = {"search_paths": [folder], "resolve_aliases": True, "resolve_external": False}
+        return import_module("griffe").load(package.name, **options)
+
+
+def copy_of(package: Path, folder: Path) -> Path:
+    ignored = shutil.ignore_patterns("__pycache__", "*.so")
+    return Path(shutil.copytree(package, folder / package.name, ignore=ignored))
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_no_public_name_or_parameter_is_gone(old, package):
+    """Deprecate it for one release instead."""
+    assert [] == breaking_changes(old.folder_of(package), NEW.folder_of(package))
+
+
+def test_planted_changes_are_detected(old, tmp_path):
+    """They remove an export and a method, and rename a parameter."""
+    edited = copy_of(old.quorum, tmp_path)
+    for file, before, after in (
+        ("batteries/__init__.pyi", "Value as Value", "Value as Cell"),
+        ("batteries/_containers.py", "def put_back(", "def _put_back("),
+        ("_replica/serve.py", "    exit_on_failure: bool", "    exits: bool"),
+    ):
+        (edited / file).write_text((edited / file).read_text().replace(before, after))
+
+    found = "\n".join(breaking_changes(old.quorum, edited))
+    for name in ("Value", "put_back", "exit_on_failure"):
+        assert name in found
