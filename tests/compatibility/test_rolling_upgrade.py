@@ -7,6 +7,7 @@ first client never leaves the previous release, and the second one begins with t
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 import time
@@ -241,7 +242,7 @@ def check_there_is_no_way_back(cluster: Cluster, old: Library) -> None:
     cluster.start(CEM, old)
     refusing = cluster.running.pop(CEM)
     assert 0 != refusing.child.wait(PATIENCE_SECONDS)
-    assert "MachineTooOld" in (log := refusing.log.read_text()) or "UnreadableCall" in log
+    assert re.search("install the newer release|quorumkit 0.7 or later", refusing.log.read_text())
     cluster.start(CEM, NEW)
     cluster.order([CEM], "become_ready")
     cluster.check_contents()
