@@ -21,7 +21,7 @@ import quorum.blocking
 import rumor
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog._config.autopilot import AutopilotConfig
-from catalog.operator import Membership, Operator
+from catalog.operator import KeyAction, Membership, Operator
 from quorum import health
 from quorum._cli.app import main
 from quorum.batteries import Counter
@@ -231,6 +231,43 @@ async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path
         async with quorum.connect(seeds, tls=tls, timeout=0.5) as client:
             with pytest.raises(quorum.Unavailable):
                 await client.read(Counter.get)
+
+
+@define
+class Board(quorum.Guarded):
+    def _allows(self, call: quorum.Call) -> bool:
+        return False
+
+    def _is_operator(self, caller: str) -> bool:
+        if caller == quorum.caller_of("faulty"):
+            raise KeyError("a stored value")
+        return caller == quorum.caller_of("admin")
+
+    @quorum.command
+    def post(self) -> None:
+        pass
+
+
+async def test_only_operators_of_a_guarded_class_manage_its_servers():
+    """The port answers the calls of `catalog.operator` too. Everybody may see the health."""
+    key = base64.b64encode(bytes(32)).decode()
+    config = evolve(AgentConfig.dev(bind=free_address()), encrypt=key)
+    calls: list[Any] = [
+        (Operator.transfer_leadership, "other"),
+        (Operator.remove_peer, "other"),
+        (Membership.force_leave, "other"),
+        (Membership.join_gossip, (config.bind,)),
+        (Membership.change_keys, KeyAction.LIST),
+        (Membership.change_keys, KeyAction.INSTALL, b"k" * 32),
+    ]
+    async with catalog.open_replica(config, Board()), catalog.connect(config.bind) as client:
+        for token in ("", "guess", "faulty"):
+            for call in calls:
+                with pytest.raises(catalog.PermissionDenied, match="only operators may call"):
+                    await client.with_token(token).call(*call)
+
+        assert len((await client.call(Operator.health)).servers) == len(await client.members()) == 1
+        assert len((await client.with_token("admin").call(*calls[-1])).keys) == 2
 
 
 async def test_a_server_of_a_registry_is_not_admitted(nursery, agents, eventually):

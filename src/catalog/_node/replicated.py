@@ -7,26 +7,35 @@ gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from logging import ERROR
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+
+from attrs import define
 
 import quorum
 import rumor
+from catalog._callers import READ, Caller, Need
 from catalog._cluster.data_directory import open_data_directory
 from catalog._cluster.membership import open_membership
 from catalog._cluster.metadata import OBJECT
 from catalog._cluster.sockets import open_network
 from catalog._config.agent import AgentConfig
 from catalog._config.open_ports import check_protection
-from catalog._port.offers import Offers
-from catalog.errors import AgentFailed, ConfigError
+from catalog._log import log_event
+from catalog._port.offers import CALLER_ADDRESS, AgentCall, Offers
+from catalog.errors import AgentFailed, ConfigError, NoLeader, PermissionDenied
 from quorumkit._cluster_ids import succeeds
 from quorumkit._nursery import background_tasks
 from quorumkit._system import require_trio
 
 S = TypeVar("S")
+T = TypeVar("T")
+
+PUBLIC: Final = frozenset({Need("operator", READ), Need("agent", READ)})
+"""Every client of a `Guarded` class has these permissions, to see the servers and their health."""
 
 
 @asynccontextmanager
@@ -41,7 +50,8 @@ async def open_replica(
 
     Args:
         config: the settings of a server (`server=True`), without access control or `bind_wan`.
-        state: a new object whose class marks its commands with `quorum.command`.
+        state: a new object whose class marks its commands with `quorum.command`. If it is
+            `quorum.Guarded`, only its operators may manage the servers and the gossip keys.
         discover: an async function that returns more addresses to join.
         options: `check` and `timeout`; see `quorum.lowlevel.open_replica`.
 
@@ -65,7 +75,8 @@ async def open_replica(
         background_tasks() as nursery,
     ):
         await membership.join(discover)
-        offers = Offers()
+        guard = _OperatorGuard(is_guarded=isinstance(state, quorum.Guarded))
+        offers = Offers(guard.answer)
         offers.add(*membership.offered)
         nursery.start_soon(network.serve, offers.answer, offers)
         async with membership.open_server(state, **options) as server, background_tasks() as tasks:
@@ -73,11 +84,49 @@ async def open_replica(
             async def follow() -> None:
                 raise AgentFailed(await membership.follow(server))
 
+            guard.replica = server.replica
             ours = server.replica.server.statistics().cluster_id
             if succeeds(membership.agents.identity.id, ours):
                 await follow()  # the block must not begin with the data from before a recovery
             tasks.start_soon(follow)
             yield server.replica
+
+
+@define
+class _OperatorGuard:
+    """Applies a `Guarded` class's rule for operators to the methods that its server offers."""
+
+    is_guarded: bool
+    replica: quorum.Replica[Any] | None = None
+
+    async def answer(
+        self,
+        call: AgentCall,
+        needs: Callable[[], list[Need]],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
+        """Run a call if it is public, or if its token is an operator's."""
+        if self.is_guarded and not PUBLIC.issuperset(needs()):
+            if self.replica is None:
+                raise NoLeader("this server has not joined a cluster, so it cannot check tokens")
+            caller, host = quorum.caller_of(call.token), CALLER_ADDRESS.get()
+            if not await self.replica.read(_allows_operator, caller, host):
+                raise PermissionDenied(
+                    f"only operators may call {call.offer.name}: use a token that the class's "
+                    f"`_is_operator` accepts"
+                )
+        return await run(Caller(call.token))
+
+
+def _allows_operator(state: quorum.Guarded, caller: str, host: str) -> bool:
+    try:
+        return state._allows_operator(caller, host)  # noqa: SLF001 - hidden from clients
+    except PermissionDenied:
+        raise
+    except Exception as error:  # noqa: BLE001 - its text may quote the state, so it is not sent
+        text = "a caller may not act as an operator, because the class's check raised %(error)s"
+        log_event(ERROR, "guard_failed", text, error=f"{error!r:.200}")
+        return False
 
 
 def _check(config: AgentConfig) -> None:

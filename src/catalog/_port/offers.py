@@ -129,9 +129,9 @@ Guard: TypeAlias = Callable[
 
 
 class Offers:
-    """The objects whose methods one agent offers. Without a `guard` it checks no tokens."""
+    """The objects whose methods one agent offers. The `guard` decides who may call them."""
 
-    def __init__(self, guard: Guard | None = None) -> None:
+    def __init__(self, guard: Guard) -> None:
         self._guard = guard
         self.by_name: dict[str, Offer] = {}
         self._owners: dict[str, object] = {}
@@ -149,7 +149,7 @@ class Offers:
         offer, arguments = call.offer, call.arguments
         if (owner := self._owners.get(offer.name)) is None:
             raise not_offered(offer.name)
-        if offer.to_anyone or self._guard is None:
+        if offer.to_anyone:
             return await offer.method(owner, Caller(call.token), **arguments)
         return await self._guard(
             call,

@@ -55,6 +55,6 @@ def found(key: str) -> Reply[KeyValue | None]:
 
 async def serve(serving: Serving, desk: Desk, stream: trio.abc.Stream) -> None:
     """Serve one connection."""
-    offers = Offers()
+    offers = Offers(lambda call, _needs, run: run(Caller(call.token)))
     offers.add(desk)
     await serving.serve(offers.answer, offers, stream)
