@@ -13,7 +13,7 @@ from argparse import SUPPRESS, ArgumentParser, Namespace
 
 import trio
 
-from quorum._cli.options import add_client, add_secret_file, open_client
+from quorum._cli.options import add_client, add_secret_file, add_token_file, open_client
 from quorum._remote.client import Status
 from quorum.errors import QuorumError
 
@@ -33,7 +33,8 @@ def add_arguments(parser: ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="action", required=True)
     for name, (arguments, text) in _ACTIONS.items():
         command = commands.add_parser(name, help=text)
-        add_secret_file(command, default=SUPPRESS)  # it may also follow the action
+        add_secret_file(command, default=SUPPRESS)  # these may also follow the action
+        add_token_file(command, default=SUPPRESS)
         for argument in arguments.split():
             command.add_argument(argument, type=int if argument == "version" else str)
 

@@ -30,8 +30,7 @@ def add_servers(parser: ArgumentParser) -> None:
 def add_client(parser: ArgumentParser) -> None:
     """Declare the arguments of `open_client`."""
     add_servers(parser)
-    text = "a file with your token, if the class or the registry checks its callers"
-    parser.add_argument("--token-file", metavar="FILE", help=text)
+    add_token_file(parser)
     parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
 
 
@@ -41,6 +40,12 @@ async def open_client(options: Namespace) -> AsyncIterator[Client]:
     token = _read_token(options.token_file) if options.token_file else ""
     async with connect(options.servers, tls=tls_of(options), timeout=options.timeout) as client:
         yield client.with_token(token)
+
+
+def add_token_file(parser: ArgumentParser, default: str | None = None) -> None:
+    """Declare `--token-file`."""
+    text = "a file with your token, if the class or the registry checks its callers"
+    parser.add_argument("--token-file", metavar="FILE", default=default, help=text)
 
 
 def _read_token(file: str) -> str:

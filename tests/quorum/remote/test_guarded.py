@@ -178,6 +178,8 @@ async def test_only_an_operator_gets_the_state_or_manages_servers(tmp_path):
             for options, status in (([], 1), (["--token-file", str(token)], 0)):
                 arguments = [*words, *options, address, *rest]
                 assert await trio.to_thread.run_sync(main, arguments) == status
+        at_the_end = ["members", address, "remove", "b", "--token-file", str(token)]
+        assert await trio.to_thread.run_sync(main, at_the_end) == 0
 
 
 @pytest.mark.parametrize("token", [EVA, ROOT])
