@@ -1,4 +1,4 @@
-"""The programs of your-own-registry.md run as they are written."""
+"""The programs of your-own-registry.md and access-control.md run as they are written."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from catalog import blocking
+from catalog import PermissionDenied, Trust, blocking
 from catalog.operator import Operator
 from quorumkit import free_ports
 
@@ -109,3 +109,27 @@ asyncio.run(main())
 """
 
     assert "True\n" == run("-c", program)
+
+
+@pytest.mark.long
+def test_the_shop_is_restricted_by_its_token():
+    """With the files that the page gives it, it can neither write other keys nor copy the data."""
+    page = (DOCS / "registries" / "access-control.md").read_text()
+    for name, code in blocks(page, "file").items():
+        Path(name).write_text(code)
+    path = {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+    script = ["/bin/sh", "-ec", blocks(page, "commands")["certificates"]]
+    subprocess.run(script, env=os.environ | path, check=True, capture_output=True)
+    address, trust = f"127.0.0.1:{free_ports(1)[0]}", Trust("ca.pem", "shop.pem", "shop.key")
+    line = [sys.executable, "-u", "protected_server.py", address]
+
+    with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        assert server.stdout is not None
+        assert b"Press Enter" in server.stdout.readline()
+        run("shop.py", address)
+        with blocking.connect(address, trust=trust, token=Path("shop.token").read_text()) as shop:
+            with pytest.raises(PermissionDenied):
+                shop.put("color", b"red")
+            with pytest.raises(PermissionDenied):
+                shop.backup("stolen.backup")
+        server.communicate(b"\n", timeout=120)

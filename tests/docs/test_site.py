@@ -34,6 +34,7 @@ TESTS = [
 ]
 PAGES = [
     ROOT / "CHANGELOG.md",
+    ROOT / "SECURITY.md",
     *DOCS.rglob("*.md"),
     *ROOT.glob("apps/*/docs/*.md"),
     *ROOT.glob("benchmarks/**/*.md"),

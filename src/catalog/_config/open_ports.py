@@ -34,6 +34,12 @@ def check_protection(config: AgentConfig) -> None:
 def agent_warnings(config: AgentConfig) -> Iterator[str]:
     """Yield the warnings about the ports for Raft, gossip and requests."""
     if config.read_secret():
+        if config.acl.enabled:
+            yield (
+                "access control does not restrict programs that have the cluster secret: they can "
+                "pose as a server and read every token. Unless you trust them all, replace the "
+                "secret with certificates (tls_ca, tls_cert, tls_key) and a gossip key (encrypt)"
+            )
         return
     ports = (("", config.bind, config.encrypt), ("_wan", config.bind_wan, config.encrypt_wan))
     for suffix, bind, key in ports:

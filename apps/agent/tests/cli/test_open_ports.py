@@ -7,6 +7,7 @@ import pytest
 from catalog._config.open_ports import agent_warnings
 from catalog_agent.cli.config_file import parse_settings
 from catalog_agent.cli.interfaces import interface_warnings
+from quorumkit._secret import new_secret
 
 TLS = 'tls_ca = "a"\ntls_cert = "b"\ntls_key = "c"\n'
 KEY = 'encrypt = "AAAAAAAAAAAAAAAAAAAAAA=="\n'
@@ -43,3 +44,11 @@ def test_each_open_port_has_a_warning_with_its_remedy(text, remedies):
 
     for remedy, warning in zip(remedies, warnings, strict=True):
         assert remedy in warning
+
+
+@pytest.mark.parametrize(("acl", "warns"), [(DENY, True), ("", False)])
+def test_access_control_with_a_cluster_secret_has_a_warning(acl, warns):
+    """Every client has the secret, and so is an administrator."""
+    config = parse_settings(f'name = "a"\nsecret = "{new_secret()}"\n{acl}').config
+
+    assert ["cluster secret" in one for one in agent_warnings(config)] == [True] * warns
