@@ -254,6 +254,9 @@ class Subscription(BaseSubscription[Instance, View, Change]):
 
     async def _fetch(self, options: ReadOptions) -> Reply[tuple[Instance, ...]]:
         reply: Reply[Any] = await self._lookup(self.name, options, healthy=False)
+        is_all_hidden = reply.filtered and not (reply.value.instances or reply.cached)
+        if is_all_hidden and self.known and reply.index != self.index:
+            self._take((), reply.index)  # report the removals before the denial that follows
         return evolve_unchecked(reply, value=self._instances_of(reply))
 
     async def _read(self, wait: float) -> None:

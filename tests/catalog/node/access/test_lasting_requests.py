@@ -9,12 +9,13 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, PermissionDenied, Service
+from catalog import AccessConfig, ChangeKind, Node, PermissionDenied, Service
 from catalog._node.lookups import Lookups
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from catalog._registry.keys.part import Keys
 from catalog._servers.options import CURRENT, ReadOptions
+from catalog.parts import RegisterNode, RegisterService, Services
 from catalog.testing import open_cluster
 
 ALL = {
@@ -135,3 +136,20 @@ async def test_a_copy_serves_only_its_own_token(autojump_clock, root):
 
     assert ("a",) == (await root.query(cached, Keys.names)).value
     assert () == (await root.with_token("").query(cached, Keys.names)).value
+
+
+async def test_a_subscription_drops_its_last_visible_instance(autojump_clock, root):
+    """The instances that are left are hidden, so the subscription is denied afterwards."""
+    rules = ALL | {"node": {"hidden": {"policy": "deny"}}}
+    await root.do(Tokens.set_policy, Policy(POLICY.id, POLICY.name, json.dumps(rules)))
+    for node in ("hidden", "shown"):
+        await root.transact([RegisterNode(Node(node, "")), RegisterService(node, Service("db"))])
+
+    async with root.with_token(TOKEN.secret).subscribe("db") as db:
+        assert [one.node.name for one in (await anext(db)).instances] == ["shown"]
+        await root.do(Services.deregister_node, "shown")
+
+        assert (await anext(db)).kind is ChangeKind.REMOVED
+        with pytest.raises(PermissionDenied):
+            await anext(db)
+        assert db.view.instances == ()
