@@ -17,7 +17,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias, TypeVar
 
-from attrs import frozen
+from attrs import field, frozen
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -61,15 +61,28 @@ class Need:
     """True if the access must cover all names that begin with `name`."""
     instead: Need | None = None
     """Another permission that is enough as well."""
+    is_default: bool = field(default=False, kw_only=True)
+    """True if the method has no `needs`. Report-only mode never enforces such a need."""
 
     def __str__(self) -> str:
         name = json.dumps(self.name, ensure_ascii=False)
         about = f" on the whole prefix {name}" if self.below else f" on {name}" if self.name else ""
-        return f"'{self.resource}:{self.access.value}'{about}"
+        why = " (the default for a method without @needs)" if self.is_default else ""
+        return f"'{self.resource}:{self.access.value}'{about}{why}"
 
 
 MANAGE: Final = Need("acl", WRITE)
-"""The need of each method that declares none."""
+"""The permission of a management token. Tables and built-in methods need it by default."""
+
+UNDECLARED: Final = Need("acl", WRITE, is_default=True)
+"""The need of an application's method that declares none."""
+
+ANY_WRITE: Final = Need("*", WRITE)
+"""Write access to anything at all.
+
+A command needs it when there is nothing to protect, such as the removal of a row that does not
+exist. With an empty list of needs, a caller without any right could fill the log.
+"""
 
 NeedsOf: TypeAlias = Callable[..., Need | Iterable[Need]]
 """Returns the needs of a call. It gets `self`, and those of the call's arguments that it names."""
@@ -114,8 +127,17 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
 
 def needs_of(method: Callable[..., Any], owner: object, arguments: Mapping[str, Any]) -> list[Need]:
     """Return the permissions for a call of one of the owner's methods, with all its arguments."""
-    of_call = getattr(method, "needs", None)
-    return [MANAGE] if of_call is None else of_call(owner, arguments)
+    if (of_call := getattr(method, "needs", None)) is not None:
+        wanted: list[Need] = of_call(owner, arguments)
+        return wanted
+    return [MANAGE if _is_built_in(method, owner) else UNDECLARED]
+
+
+def _is_built_in(method: Callable[..., Any], owner: object) -> bool:
+    """Return whether one of our own parts defines or inherits a method, and not the application."""
+    ours = (kind for kind in type(owner).__mro__ if kind.__module__.startswith("catalog."))
+    is_ours = any(getattr(kind, method.__name__, None) is method for kind in ours)
+    return is_ours or getattr(owner, "is_built_in", False)
 
 
 class Caller:
@@ -156,8 +178,14 @@ class Caller:
     def visible(self, value: T) -> T | None:
         """Return a value without the parts that the caller may not read; `None` if it is hidden.
 
-        A value has its rule in a method `visible_to(caller)`, whatever call returns it. Tuples,
-        lists and dicts lose their hidden values. All other values stay as they are.
+        A row has its rule in a method `visible_to(caller)`. Sequences, sets, mappings, dict views
+        and iterators lose their hidden rows, at any depth; a table becomes a dict. A named tuple or
+        a pair such as `(key, row)` is hidden together with its row. Any other object is returned
+        unchanged, even if its attributes contain rows.
+
+        Raises:
+            TypeError: an iterable of an unknown class contains a hidden row.
+
         """
         return value
 

@@ -2,6 +2,7 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from catalog._callers import ANY_WRITE as ANY_WRITE
 from catalog._config.addresses import parse_address as parse_address
 from catalog._config.agent import DATACENTER as DATACENTER
 from catalog._config.agent import is_loopback as is_loopback
@@ -35,6 +36,7 @@ from catalog._registry.services.tables import NodeRow as NodeRow
 from catalog._registry.services.tables import service_topic as service_topic
 from catalog._registry.sessions.part import require_session as require_session
 from catalog._registry.timers import Timers as Timers
+from catalog._servers.no_ops import is_no_op as is_no_op
 from catalog._servers.servers import Servers as Servers
 from catalog._statistics import Gauge as Gauge
 from catalog._turns import take_turn as take_turn

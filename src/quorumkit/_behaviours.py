@@ -73,6 +73,12 @@ NEWER_BACKUPS: Final = Behaviour(since=2)
 
 # The registry: access control.
 
+FILTERED_COLLECTIONS: Final = Behaviour(since=2)
+"""In a command, `Caller.visible` filters any collection. Before, only a tuple, list or dict."""
+
+NEEDS_OF_HOLDS: Final = Behaviour(since=2)
+"""The hold on a kept row stores the permissions of its command. Before, it stored none."""
+
 # The registry: services, keys, sessions and kept rows.
 
 # Other batteries.

@@ -145,3 +145,37 @@ def decided_before_the_log_is_applied(patch):
 def agent_lends_its_token(patch):
     """An agent writes with its own token what only a revoked token has asked for."""
     patch.setattr(Registration, "accepted", property(lambda _: True, lambda *_: None))
+
+
+@broken(Named(f"{ACCESS}test_renewals.py::test_a_worker_loses_its_row_with_its_permission"))
+def renewal_needs_nothing(patch):
+    """A worker without any policy keeps its exclusive row."""
+    patch.setattr("catalog._registry.kept._needs_to_keep", lambda _holder: ())
+
+
+@broken(
+    Named(
+        f"{ACCESS}test_callers_without_rights.py"
+        "::test_commands_that_change_nothing_are_answered_without_an_entry[c1]"
+    )
+)
+def anybody_may_log_a_no_op(patch):
+    """A caller without any right fills the log."""
+    allows = Permissions.allows
+    patch.setattr(Permissions, "allows", lambda it, *need: need[0] == "*" or allows(it, *need))
+
+
+@broken(Named(f"{CUSTOM}report_only_mode_protects_tables_and_built_in_methods"))
+def report_only_opens_built_in_methods(patch):
+    """Report-only mode takes a built-in method for one of the application's."""
+    patch.setattr("catalog._callers._is_built_in", lambda *_: False)
+
+
+@broken(
+    Named(
+        "tests/catalog/test_replicated.py::test_only_operators_of_a_guarded_class_manage_its_servers"
+    )
+)
+def everybody_operates_a_self_forming_cluster(patch):
+    """The agent's port of `open_replica` does not ask the class for its operators."""
+    patch.setattr("catalog._node.replicated._allows_operator", lambda *_: True)

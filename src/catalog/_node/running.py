@@ -47,7 +47,7 @@ from catalog._servers.servers import Servers
 from catalog._statistics import Gauge, NodeStatistics
 from catalog._wan.pool import Pool
 from catalog._wan.route import Wan
-from catalog.errors import AgentFailed, NoPath, StartError
+from catalog.errors import AgentFailed, NoPath, ProtocolError, StartError
 from quorumkit._addresses import format_address
 from quorumkit._certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
 from quorumkit._nursery import background_tasks
@@ -274,8 +274,13 @@ class RunningNode:
         return await self.answer(call_of(Lookups.node, (name, options), {}, token))
 
     async def _cataloged_agents(self, token: str) -> list[str]:
-        nodes = await self.servers.with_token(token).query(STALE, Services.nodes, instances=False)
-        return [one.node.name for one in nodes.value if one.health]
+        servers = self.servers.with_token(token)
+        try:
+            names, _ = await servers.look_with_age(Services.agent_names)
+        except ProtocolError:  # a server of 0.6 lists only the nodes that the token may read
+            nodes = await servers.query(STALE, Services.nodes, instances=False)
+            return [one.node.name for one in nodes.value if one.health]
+        return list(names)
 
     # What arrives at the ports.
 

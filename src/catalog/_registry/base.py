@@ -7,10 +7,10 @@ from functools import reduce
 from attrs import Factory, define
 
 import quorum
-from catalog._callers import Need, needs_of
+from catalog._callers import MANAGE, Need, needs_of
 from catalog._registry.access.part import Tokens
 from catalog._registry.indexes import Indexes
-from catalog._registry.kept import Holders
+from catalog._registry.kept import Holders, KeptTable
 from catalog._registry.listing import TableListing
 from catalog._registry.settings import Settings
 from catalog._unchecked import validate
@@ -57,6 +57,9 @@ class BaseRegistry(quorum.Guarded):
 
 
 def _needs_of(call: quorum.Call, owner: object) -> list[Need]:
+    # Even in report-only mode, or anybody could read the table with the secrets of the tokens.
+    if isinstance(owner, Table | KeptTable) and not hasattr(call.method, "needs"):
+        return [MANAGE]
     try:
         return needs_of(call.method, owner, call.arguments)
     except ValueError as error:  # the caller's mistake, which is no error in the server's log

@@ -10,7 +10,7 @@ from attrs import Factory, define, field, frozen
 
 import quorum
 import rumor
-from catalog._callers import WRITE, Caller, Need, needs
+from catalog._callers import ANY_WRITE, READ, WRITE, Caller, Need, needs
 from catalog._registry.calls import Reply, now, registry, reply
 from catalog._registry.indexes import index_of, note_change
 from catalog._registry.services.values import Instance, NodeCheck, NodeView
@@ -73,7 +73,11 @@ class Coordinates:
 
     rows: Table[str, Coordinate] = Factory(Table)
 
-    @needs()
+    def _needs_to_find(self, node: str) -> list[Need]:
+        """A hidden node must not look like one without a coordinate."""
+        return [Need("node", READ, registry().services._spelling(node))] if node else []  # noqa: SLF001 - hidden from clients
+
+    @needs(_needs_to_find)
     def find(self, node: str = "") -> Reply[tuple[Coordinate, ...]]:
         """Return the coordinates of all nodes, sorted by name, or that of one node."""
         if not node:
@@ -81,7 +85,10 @@ class Coordinates:
         found = self.rows.get(registry().services._spelling(node))  # noqa: SLF001 - hidden from clients
         return reply(() if found is None else (found,), index_of(TOPIC))
 
-    @needs(lambda _self, coordinates: [Need("node", WRITE, one.node) for one in coordinates])
+    def _needs_to_update(self, coordinates: tuple[Coordinate, ...]) -> list[Need]:
+        return [Need("node", WRITE, one.node) for one in coordinates] or [ANY_WRITE]
+
+    @needs(_needs_to_update)
     @quorum.command
     def update(self, coordinates: tuple[Coordinate, ...]) -> int:
         """Store the coordinates of nodes; unknown nodes are left out. Return the index."""

@@ -18,17 +18,19 @@ dead process alive.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import reduce
 from typing import Any, Final, Generic, TypeVar
 
 import attrs
 from attrs import Factory, define, frozen
 
 import quorum
-from catalog._callers import MANAGE, Need, needs
-from catalog._registry.calls import announce, registry
+from catalog._callers import ANY_WRITE, MANAGE, UNRESTRICTED, Need, needs, needs_of
+from catalog._registry.calls import announce, caller, registry
 from catalog._registry.timers import Timers, end_due
 from catalog.errors import Refusal, Refused
 from quorum.batteries import Table
+from quorumkit._behaviours import NEEDS_OF_HOLDS
 
 Row = TypeVar("Row")
 
@@ -41,7 +43,7 @@ class Holder:
     """A block of `keep`. Your command gets it after the row, and passes it to `KeptTable.hold`."""
 
     id: str
-    """A random secret, which is the permission to renew and to release the hold."""
+    """A random secret, which is required to renew and to release the hold."""
     exclusive: bool = False
     attempt: int = 0
     """Counts the block's writes, so that a delayed one cannot undo a later one."""
@@ -56,6 +58,8 @@ class Hold:
     key: str
     ttl: float
     holder: Holder
+    needs: tuple[Need, ...] = ()
+    """The permissions of the command that wrote the row. Each renewal needs them, too."""
 
     @property
     def fingerprint(self) -> str:
@@ -110,11 +114,12 @@ class KeptTable(quorum.lowlevel.Expiring, Generic[Row]):
         for rival, other in self.holds.where("key", key).items():
             if rival != holder.id and (holder.exclusive or other.holder.exclusive):
                 raise RowHeld(key, other.fingerprint)
+        wanted = _needs_to_keep(holder)
         self.rows.put(key, row)
         # A block counts on the time with which it has begun.
-        hold = Hold(key, float(ttl) if own is None or holder.begins else own.ttl, holder)
-        self.holds.put(holder.id, hold)
-        self.timers.start_lease(holder.id, hold.ttl)
+        ttl = float(ttl) if own is None or holder.begins else own.ttl
+        self.holds.put(holder.id, Hold(key, ttl, holder, wanted))
+        self.timers.start_lease(holder.id, ttl)
 
     def put(self, key: str, row: Row, *, ttl: float | None = None) -> None:
         """Change a row without extending its life; raise `Refused` if it is gone.
@@ -175,11 +180,14 @@ class Holders:
         tables = _kept_tables(registry())
         return any(table.holds.where("fingerprint", fingerprint) for table in tables)
 
-    def _needs_to_change(self, holder: str) -> list[Need]:
+    def _needs_to_release(self, holder: str) -> list[Need]:
         """The secret of a hold is enough. Without one, anybody could fill the log."""
         return [] if _tables_of(holder) else [MANAGE]
 
-    @needs(_needs_to_change)
+    def _needs_to_renew(self, holder: str) -> list[Need]:
+        return [need for table in _tables_of(holder) for need in table.holds[holder].needs]
+
+    @needs(_needs_to_release, _needs_to_renew)
     @quorum.command
     def renew(self, holder: str) -> bool:
         """Give a hold its whole time again; return false if it has ended."""
@@ -188,12 +196,25 @@ class Holders:
             table.timers.start_lease(holder, table.holds[holder].ttl)
         return bool(tables)
 
-    @needs(_needs_to_change)
+    @needs(_needs_to_release)
     @quorum.command
     def release(self, holder: str) -> None:
         """End a hold, and remove its row unless another block shares that."""
         for table in _tables_of(holder):
             table._end_hold(holder)  # noqa: SLF001 - hidden from clients
+
+
+def _needs_to_keep(holder: Holder) -> tuple[Need, ...]:
+    """Return the permissions of the running command, for the renewals of its hold."""
+    if not NEEDS_OF_HOLDS.is_active() or holder.id.startswith(_NO_BLOCK):
+        return ()
+    if caller() is UNRESTRICTED:  # access control is off, but may be turned on later
+        return (ANY_WRITE,)
+    call = quorum.current_call()
+    try:
+        return tuple(needs_of(call.method, reduce(getattr, call.path, call.root), call.arguments))
+    except LookupError:  # the needs depend on a row that the command has removed by now
+        return (ANY_WRITE,)
 
 
 def _tables_of(holder: str) -> list[KeptTable[Any]]:

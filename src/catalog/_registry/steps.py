@@ -12,7 +12,7 @@ import attrs
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog._callers import READ, Need, needs_of
+from catalog._callers import ANY_WRITE, READ, Need, needs_of
 from catalog._registry.calls import check_cas, registry
 from catalog._registry.keys.part import UNKNOWN_KEY, require_holder
 from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write
@@ -43,7 +43,7 @@ class _Step:
     def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
         """Return the permissions for this step, in the state before the whole transaction."""
         method, part, arguments = self._call()
-        return needs_of(method, part, arguments)
+        return [need for need in needs_of(method, part, arguments) if need != ANY_WRITE]
 
     def run(self) -> tuple[Value, ...]:
         """Carry out the step, or raise `Refused`."""

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import define, frozen
 
 import quorum
-from catalog._callers import Need, needs
+from catalog._callers import ANY_WRITE, WRITE, Need, needs
 from catalog._registry.calls import caller, now, registry
 from catalog._registry.keys.values import KeyValue
 from catalog._registry.steps import Step, Value
@@ -93,11 +93,16 @@ def _needs_of_all(_self: Transactions, steps: tuple[Step, ...]) -> list[Need]:
     return [need for each in _needs_of_each(steps) for need in each]
 
 
+def _needs_to_apply(self: Transactions, steps: tuple[Step, ...]) -> list[Need]:
+    wanted = _needs_of_all(self, steps)
+    return wanted if any(need.access is WRITE for need in wanted) else [*wanted, ANY_WRITE]
+
+
 @define
 class Transactions:
     """The part of a registry that runs transactions on its keys, sessions and services."""
 
-    @needs(_needs_of_all)
+    @needs(_needs_to_apply)
     @quorum.command
     def apply(self, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:
         """Carry out all steps, or none. Without `values` a success has no parts: it is faster."""

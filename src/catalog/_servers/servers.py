@@ -28,6 +28,7 @@ from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import Reply
 from catalog._registry.indexes import Indexes
 from catalog._servers.copies import Copies, Copy
+from catalog._servers.no_ops import NO_OP_RESULTS, is_no_op
 from catalog._servers.options import Consistency, ReadOptions
 from catalog._servers.route import Handle, Route
 from catalog._unchecked import evolve_unchecked
@@ -101,7 +102,12 @@ class Servers:
         self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Apply a command exactly once, and return its result."""
-        result: T = await self._call("do", command, args, kwargs)
+        try:
+            result: T = await self._call("do", command, args, kwargs)
+        except PermissionDenied as denial:
+            if command not in NO_OP_RESULTS or not is_no_op(denial):
+                raise
+            result = await NO_OP_RESULTS[command](self.read, *args, **kwargs)
         return result
 
     async def read(

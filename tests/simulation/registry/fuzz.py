@@ -34,7 +34,6 @@ SERVERS: Final = ("a", "b", "web")
 """Names that `Extremes` uses as well, so that requests concern existing nodes."""
 SPARED: Final = {
     "AgentControl.leave",
-    "AgentStatus.exclude",
     "AgentTokens.set",
     "Membership.force_leave",
     "Membership.join_gossip",

@@ -32,13 +32,14 @@ QUERIES = [QUERY, PreparedQuery(OTHER, QueryService("absent"), "qa-token", token
 MARKS = {"qa-token": "query:read:qa-token", "event-payload": "event:read:ev"}
 CALLS: dict[str, list[Case]] = {
     "": [
-        case(Queries.all), case(QueryExecution.execute, "qa"), case(Queries.explain, "qa-token"),
+        case(Queries.all), case(QueryExecution.execute, "qa"),
         case(QueryExecution.execute, "qa-token"), case(Queries.run, QUERY.service),
         case(UserEvents.list), case(History.events), case(History.instances_at, 2**42),
         case(Overviews.overview), case(Overviews.without_gossip, "", 1.0),
         case(History.locks), case(History.index),
     ],
     "node:write:node-x": [case(History.report_agent, "node-x", 1, ())],
+    "query:read:qa-token": [case(Queries.explain, "qa-token")],
     "query:read:qa": [case(Queries.get, ID)],
     "query:write:qa": [case(Queries.set, QUERY), case(Queries.delete, ID)],
     "query:write:qa service:read:new": [case(Queries.set, PreparedQuery(ID, QueryService("new")))],
@@ -56,9 +57,8 @@ ENDPOINTS = {
         GET catalog/connect/sv-a; GET catalog/node/node-x; GET catalog/node-services/node-x;
         GET health/service/sv-a; GET health/service/sv-ab?cached; GET health/checks/sv-a;
         GET health/node/node-x; GET health/state/any?index=1; GET agent/members; GET agent/services;
-        GET agent/checks; GET agent/health/service/name/sv-local; GET event/list; GET query;
-        GET query/qa/execute; GET query/qa-token/explain;
-        GET coordinate/nodes; GET coordinate/node/node-x; GET acl/token/self; GET acl/replication;
+        GET agent/checks; GET event/list; GET query;
+        GET query/qa/execute; GET coordinate/nodes; GET acl/token/self; GET acl/replication;
         POST acl/login; POST internal/acl/authorize [];
         GET overview; GET history; GET history/instances?at=2100-01-01T00:00:00Z; GET locks;
         GET instances; GET instances?service=sv-a; GET tables; GET tables/keys; GET tables/services;
@@ -75,7 +75,10 @@ ENDPOINTS = {
     "node:write:node-x service:write:new": """
         PUT catalog/register {"Node":"node-x","Address":"10.8.0.1","Service":{"Service":"new"}}""",
     REMOVE_ONE: 'PUT catalog/deregister {"Node":"node-x","ServiceID":"one"}',
-    "service:read:sv-local": "GET agent/service/mine; GET agent/health/service/id/mine",
+    "service:read:sv-local": """GET agent/service/mine; GET agent/health/service/id/mine;
+        GET agent/health/service/name/sv-local""",
+    "node:read:node-x": "GET coordinate/node/node-x",
+    "query:read:qa-token": "GET query/qa-token/explain",
     "service:write:sv-local": """PUT agent/service/register {"Name":"sv-local","ID":"mine"};
         PUT agent/service/maintenance/mine?enable=true; PUT agent/check/deregister/ttl;
         PUT agent/check/register {"Name":"more","TTL":"600s","ServiceID":"mine"};

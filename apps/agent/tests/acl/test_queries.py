@@ -67,3 +67,16 @@ async def test_a_query_fails_over_with_its_own_token(agents, acl, eventually):
     await here.with_token("root").do(Queries.set, query)
     result = (await here.call(QueryExecution.execute, "q")).value
     assert (1, "<hidden>") == (len(result.instances), result.query.token)
+
+
+async def test_executing_a_query_does_not_show_its_definition(agent, make_token):
+    """That needs the permission to read the query. DNS still gets its TTL."""
+    service = QueryService("web", tags=("canary",))
+    query = PreparedQuery(str(uuid4()), service, "q", dns_ttl=5.0)
+    await agent.with_token(ROOT).do(Queries.set, query)
+    reader = agent.with_token(await make_token(agent, {"query": {"q": {"policy": "read"}}}))
+
+    outline = (await agent.call(QueryExecution.execute, "q")).value.query
+
+    assert outline == PreparedQuery("<hidden>", QueryService("web"), dns_ttl=5.0)
+    assert (await reader.call(QueryExecution.execute, "q")).value.query == query

@@ -235,6 +235,16 @@ class Registrar:
                 await self._service_wakeups.setdefault(service_id, trio.Event()).wait()
         return self.local.service(service_id)
 
+    @offered()
+    @needs(lambda _self, name: Need("service", READ, name))
+    async def health(self, _caller: Caller, name: str) -> dict[str, str]:
+        """Return the health of each service of this name by ID: "maintenance", or a `Status` value.
+
+        The checks of the node count too, even if the caller may not read them.
+        """
+        ids = sorted(key for key, service in self.local.services.items() if service.name == name)
+        return {key: self.local.health_of(key) for key in ids}
+
     # Checks.
 
     @offered()

@@ -26,7 +26,7 @@ from catalog._members import Role
 from catalog._node.local.health import CheckRun
 from catalog._node.local.persistence import CheckResult, SavedCheck, SavedRegistrations
 from catalog._node.reconcile import SERVERS
-from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
+from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck, worst
 from catalog._registry.services.credentials import public_check
 from catalog._registry.services.values import GOSSIP, CheckState, Node, Service
 from catalog._unchecked import evolve_unchecked
@@ -352,6 +352,13 @@ class LocalState:
         found.separate[check.id] = None
         self._begin(service_id, check.id, check, now=now)
         self._note_change(service_id)
+
+    def health_of(self, service_id: str) -> str:
+        """Return "maintenance", or else the worst status of a service's and the node's checks."""
+        both = self.registrations[NODE], self._registered(service_id)
+        if any(one.maintenance is not None for one in both):
+            return "maintenance"
+        return worst(state.status for one in both for state in one.states.values()).value
 
     def deregister_check(self, check_id: str) -> str:
         """Remove a check, or end the maintenance with this ID; return the key of its owner.

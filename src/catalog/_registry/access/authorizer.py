@@ -15,6 +15,7 @@ from attrs import Factory, define, field
 from catalog._callers import READ, Access, Caller, Need
 from catalog._log import log_event
 from catalog._registry.access.audit import Audit, Request
+from catalog._registry.access.filtering import visible
 from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import ANONYMOUS, Bearer
 from catalog._unchecked import evolve_unchecked
@@ -98,17 +99,7 @@ class CheckedCaller(Caller):
 
     def visible(self, value: Any) -> Any:
         """See `Caller.visible`."""
-        kind = type(value)
-        if kind is tuple or kind is list:
-            shown = [(one, self.visible(one)) for one in value]
-            if all(new is old for old, new in shown):
-                return value
-            return kind(new for old, new in shown if new is not None or old is None)
-        if kind is dict:
-            named = ((name, one, self.visible(one)) for name, one in value.items())
-            return {name: new for name, old, new in named if new is not None or old is None}
-        rule = getattr(kind, "visible_to", None)
-        return value if rule is None else rule(value, self)
+        return visible(value, self)
 
     def missing(self, wanted: Iterable[Need]) -> Need | None:
         """Return the first permission that the caller lacks, also if it is not enforced."""
@@ -119,7 +110,7 @@ class CheckedCaller(Caller):
         return [f"{need}: {self.permissions.explain(need)}" for need in map(self._named, wanted)]
 
     def _enforces(self, need: Need) -> bool:
-        return not self._report_only or need.resource == "acl"
+        return not self._report_only or (need.resource == "acl" and not need.is_default)
 
     def _named(self, need: Need) -> Need:
         is_this_agent = need.resource == "agent" and not (need.name or need.below)

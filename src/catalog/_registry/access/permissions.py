@@ -18,7 +18,7 @@ from typing import Final
 
 from attrs import frozen
 
-from catalog._callers import Access, Need
+from catalog._callers import ANY_WRITE, Access, Need
 from catalog._registry.access.rules import NAMED, UNNAMED, Rule
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
@@ -116,6 +116,10 @@ class Permissions:
 
     def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
         """Decide about one name, or about a resource that has no names."""
+        if resource == ANY_WRITE.resource:
+            grants = chain(self._exact.values(), self._prefixes.values())
+            enough = (one for one in grants if one.rule.access.includes(wanted))
+            return self._decided(resource, wanted, next(enough, None))
         resource, name = _key(resource, name)
         grant = self._exact.get((resource, name)) or self._longest(resource, name)
         return self._decided(resource, wanted, grant)

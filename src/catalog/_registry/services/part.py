@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from attrs import define
 
 import quorum
-from catalog._callers import WRITE, Caller, Need, needs
+from catalog._callers import ANY_WRITE, WRITE, Caller, Need, needs
 from catalog._registry.calls import Reply, caller, check_cas, now, reply
 from catalog._registry.coordinates import nearest_first
 from catalog._registry.indexes import index_of
@@ -124,6 +124,11 @@ class Services(ServiceTables):
         topics = list(STATUSES.values()) if status is None else [STATUSES[status]]
         return reply(nearest_first(found, self._spelling(near)), max(map(index_of, topics)))
 
+    @needs(Need("keyring", WRITE))
+    def agent_names(self) -> tuple[str, ...]:
+        """Return all nodes with an agent, even hidden ones: a new gossip key must reach them."""
+        return tuple(name for name, row in self.node_rows.scan().items() if row.health)
+
     # Reads for other parts, such as transactions. They hide nothing, and refuse what is unknown.
 
     def read_node(self, node: str) -> NodeView:
@@ -152,6 +157,13 @@ class Services(ServiceTables):
             return []
         former = [row.node.name for row in self._renamed(old, node)]
         return [Need("node", WRITE, name) for name in (node.name, *former)]
+
+    def _needs_to_register_node(
+        self, node: Node, *, cas: int | None, update: bool, keep_identity: bool
+    ) -> list[Need]:
+        """An unchanged node needs no permission of its own, unless its index is compared."""
+        unchanged = ANY_WRITE if cas is None else self._need(node.name, None)
+        return self._needs_for_node(node, update=update, keep_identity=keep_identity) or [unchanged]
 
     def _needs_each_spelling(self, node: str) -> list[Need]:
         """After a removal, commands with this name reach a node with another spelling."""
@@ -186,7 +198,7 @@ class Services(ServiceTables):
 
     # Commands.
 
-    @needs(_needs_for_node)
+    @needs(_needs_to_register_node)
     @quorum.command
     def register_node(
         self,

@@ -12,7 +12,7 @@ from typing import Final
 from attrs import Factory, define
 
 import quorum
-from catalog._callers import WRITE, Need, needs
+from catalog._callers import ANY_WRITE, WRITE, Need, needs
 from catalog._registry.calls import Reply, announce, now, registry, reply, written
 from catalog._registry.indexes import index_of, note_change, note_end
 from catalog._registry.services.checks import Status
@@ -58,9 +58,9 @@ class Sessions(quorum.lowlevel.Expiring):
         """The rules for the node's own spelling count, not those for the sender's."""
         return Need("session", WRITE, registry().services._spelling(session.node))  # noqa: SLF001 - hidden from clients
 
-    def _needs_to_change(self, session: str) -> list[Need]:
+    def _needs_to_change(self, session: str) -> Need:
         row = self.rows.get(session)
-        return [] if row is None else [Need("session", WRITE, row.node)]
+        return ANY_WRITE if row is None else Need("session", WRITE, row.node)
 
     @needs(_needs_to_create)
     @quorum.command

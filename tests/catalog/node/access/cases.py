@@ -195,7 +195,7 @@ CALLS: dict[str, list[Case]] = {
     "key:read:ka": [case(Keys.get, "ka")],
     "key:write:ka": [case(Keys.is_delayed, "ka")],
     "key:read:ka*": [case(Keys.tree, "ka")],
-    "service:read:sv-local": [case(Registrar.service, "mine")],
+    "service:read:sv-local": [case(Registrar.service, "mine"), case(Registrar.health, "sv-local")],
     "service:write:sv-local": [
         case(Registrar.register, LOCAL), case(Registrar.drain, "mine"),
         case(Registrar.heartbeat, "mine"), case(Registrar.report, "ttl"),
@@ -225,7 +225,9 @@ CALLS: dict[str, list[Case]] = {
         case(Membership.force_leave, "s9"), case(Wan.join, ("127.0.0.1:1",)),
         case(Wan.force_leave, "s9.dc1"), case(Settings.set_autopilot, AutopilotConfig())],
     "keyring:read": [case(Membership.change_keys), case(Wan.change_keys)],
-    "keyring:write": [case(Membership.change_keys, KeyAction.ROTATE, bytes(32))],
+    "keyring:write": [case(Membership.change_keys, KeyAction.ROTATE, bytes(32)),
+                      case(Services.agent_names)],
+    "node:read:node-x": [case(Coordinates.find, "node-x")],
     "acl:read": [case(Tokens.tokens), case(Tokens.policies), case(Tokens.roles),
                  case(Tokens.resolve, ANONYMOUS), case(Tokens.inspect, ANONYMOUS)],
     "acl:write": [

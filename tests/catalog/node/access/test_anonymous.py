@@ -28,8 +28,8 @@ from tests.catalog.node.access.cases import Case
 from tests.catalog.node.access.test_model import Model, World, leaks, outcome_of, start
 
 SCALARS = {str: "ka", bytes: b"", int: 1, float: 1.0, bool: False}
-LOGGED = (Services.register_node, Transactions.apply)
-"""Commands that anybody can get into the log, where they change nothing."""
+NO_OPS = (Services.register_node, Transactions.apply)
+"""Commands with a case that changes nothing. The servers deny it, and a `Catalog` answers it."""
 
 
 def parts_of(kind: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
@@ -83,6 +83,7 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
     trust = Trust(files["tls_ca"], files["tls_cert"], files["tls_key"])
     listed = [one for one, _ in World.CASES] + cases.FOR_SERVERS
     permitted = [one for one, needs in World.CASES if model.permits(needs)]
+    permitted = [one for one in permitted if one.method not in NO_OPS]
     problems, logged = [], []
 
     async def attempt(one: Case, way: Any) -> None:
@@ -117,5 +118,5 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
                 await attempt(one, port)
 
         assert not problems, "\n".join(problems)
-        assert set(logged) <= {one.__name__ for one in LOGGED}
+        assert not logged
         assert before == await world.state()

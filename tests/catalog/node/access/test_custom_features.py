@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from uuid import uuid4
 
 import pytest
@@ -234,3 +235,29 @@ async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
         await trio.sleep(1)
 
     assert denied
+
+
+async def test_report_only_mode_carries_out_methods_that_declare_nothing(autojump_clock, caplog):
+    """So a registry without any `needs` survives the first step of turning access control on."""
+    async with protected(evolve(DENY, report_only=True)) as cluster:
+        agent = cluster.nodes["c1"]
+        agent.node.offers.add(AgentPart())
+
+        assert len(await permitted(agent)) == 5
+        assert "Notes.add would be denied" in caplog.text
+        assert "a method without @needs" in caplog.text
+
+
+async def test_report_only_mode_protects_tables_and_built_in_methods(autojump_clock):
+    """They declare nothing either, but some of them return the secrets of tokens."""
+    async with protected(evolve(DENY, report_only=True)) as cluster:
+        await cluster.nodes["s1"].read(Notes.exists)  # waits until access control is on
+        stranger = cluster.nodes["s1"].node.server.replica.with_token("")
+        tokens = stranger.part(attrgetter("tokens"))
+        for part, query in (
+            (tokens.part(attrgetter("token_rows")), Table.scan),
+            (stranger.part(attrgetter("rows")), Table.scan),
+            (stranger, BaseRegistry.check_operator),
+        ):
+            with pytest.raises(PermissionDenied, match="lacks permission 'acl:write'"):
+                await part.read(query)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 from contextlib import suppress
@@ -13,7 +14,15 @@ import trio
 from attrs import evolve
 
 import rumor
-from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, connect
+from catalog import (
+    AccessConfig,
+    Node,
+    PermissionDenied,
+    Service,
+    TokenNotFound,
+    Unavailable,
+    connect,
+)
 from catalog._cluster.operator import Operator
 from catalog._cluster.status import AgentStatus
 from catalog._node.access.agent_tokens import AgentToken, AgentTokens
@@ -25,6 +34,8 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Token
 from catalog._registry.keys.part import Keys
 from catalog._wan.route import Wan
+from catalog.operator import KeyAction, Membership
+from catalog.parts import Services
 from tests.catalog.node.access.conftest import QUICK, ROOT, create
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
@@ -225,3 +236,14 @@ async def test_a_resolver_does_not_show_secrets(agent, make_token):
     await agent.node.access.caller(secret)
     known = agent.node.access._known
     assert secret not in repr([known, *known._watched.values(), known._servers.with_token(secret)])
+
+
+async def test_hidden_agents_prevent_a_key_change_that_would_lock_them_out(agents, acl, make_token):
+    """The token may change the gossip keys, but may not read any node."""
+    key = base64.b64encode(bytes(32)).decode()
+    agent = await agents.start_server("s1", bootstrap_expect=1, acl=acl, encrypt=key)
+    await agent.with_token(ROOT).do(Services.register_agent, Node("away", "10.0.0.9"))
+    user = agent.with_token(await make_token(agent, {"keyring": "write"}))
+
+    with pytest.raises(Unavailable, match="would be locked out"):
+        await user.call(Membership.change_keys, KeyAction.ROTATE, b"k" * 32)

@@ -75,7 +75,7 @@ def test_a_rename_in_a_failed_transaction_is_undone(before):
 def test_a_rename_needs_the_permission_for_both_names(before):
     """Anyone who may read a node knows its ID."""
     arguments = {"node": Node("after", "", id=ID), "update": True, "keep_identity": False}
-    wanted = needs_of(Services.register_node, before.state.services, arguments)
+    wanted = needs_of(Services.register_node, before.state.services, arguments | {"cas": None})
 
     assert ["after", "before"] == [need.name for need in wanted]
 

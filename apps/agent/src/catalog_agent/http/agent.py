@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -12,7 +11,6 @@ from attrs import evolve
 
 from catalog import NotRegistered, Service, Status
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.lowlevel import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from catalog.parts import LocalCheck, Registrar
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest, checked_name
@@ -198,22 +196,23 @@ async def health_by_id(call: HttpRequest) -> Response:
     """Return the health of one service, also as the status of the response."""
     service_id = call.part("service", missing=MISSING_SERVICE)
     found = await call.catalog.call(Registrar.service, service_id)
-    if found is None:
+    health = await call.catalog.call(Registrar.health, found.name) if found else {}
+    if found is None or found.id not in health:
         unknown = {"AggregatedStatus": Status.CRITICAL.value, "Service": None, "Checks": None}
         return _text_or_json(call, 404, f"ServiceId {service_id} not found", unknown)
-    entry = await _health(call, found)
-    status = entry["AggregatedStatus"]
-    return _text_or_json(call, HEALTH_STATUS[status], status, entry)
+    status = health[found.id]
+    return _text_or_json(call, HEALTH_STATUS[status], status, await _entry(call, found, status))
 
 
 async def health_by_name(call: HttpRequest) -> Response:
     """Return the health of all services of one name; the worst decides the status."""
     name = call.part("service", missing="Missing service name")
-    found = [one for one in await call.catalog.call(Registrar.services) if one.name == name]
+    health = await call.catalog.call(Registrar.health, name)
+    found = [one for one in await call.catalog.call(Registrar.services) if one.id in health]
     if not found:
         return _text_or_json(call, 404, f"ServiceName {name} Not Found", [])
-    entries = [await _health(call, one) for one in found]
-    status = _worst(one["AggregatedStatus"] for one in entries)
+    entries = [await _entry(call, one, health[one.id]) for one in found]
+    status = max(health.values(), key=list(HEALTH_STATUS).index)
     return _text_or_json(call, HEALTH_STATUS[status], status, entries)
 
 
@@ -224,22 +223,15 @@ def _text_or_json(call: HttpRequest, status: int, text: str, body: object) -> Re
     return call.json(body, status=status)
 
 
-async def _health(call: HttpRequest, of: Service) -> Json:
+async def _entry(call: HttpRequest, of: Service, status: str) -> Json:
+    """Return a service with its status, and those of its checks that the caller may read."""
     found = [
         one
         for one in await call.catalog.call(Registrar.checks)
         if one.service is None or one.service.id == of.id
     ]
-    maintenance = (NODE_MAINTENANCE, SERVICE_MAINTENANCE + of.id)
-    states = (one.state for one in found)
     return {
-        "AggregatedStatus": _worst(
-            "maintenance" if state.id in maintenance else state.status.value for state in states
-        ),
+        "AggregatedStatus": status,
         "Service": _service_json(call, of),
         "Checks": [_check_json(call, one) for one in found],
     }
-
-
-def _worst(statuses: Iterable[str]) -> str:
-    return max(statuses, key=list(HEALTH_STATUS).index, default=Status.PASSING.value)

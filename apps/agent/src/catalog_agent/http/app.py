@@ -198,6 +198,9 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
 """The first route that matches counts. Each has at most one part in braces, which contains slashes
 only if it ends with `:path`."""
 
+LOCAL: Final = ("agent/", "catalog/datacenters", "coordinate/datacenters")
+"""The prefixes of the routes that ignore `?dc`, because this agent answers them itself."""
+
 PART: Final = re.compile(r"\{(\w+)(:path)?\}")
 
 
@@ -221,7 +224,7 @@ class App:
         self._pages = Pages(enabled=site.ui)
         self._paths = re.compile(f"/v1/(?:{'|'.join(map(pattern_of, ROUTES))})", re.DOTALL)
         self._routes = [
-            (handlers, part[1] if (part := PART.search(route)) else "", route.startswith("agent/"))
+            (handlers, part[1] if (part := PART.search(route)) else "", route.startswith(LOCAL))
             for route, handlers in ROUTES.items()
         ]
         """For each group of `_paths`: the handlers, its name, and whether it concerns the agent."""

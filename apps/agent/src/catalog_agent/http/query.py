@@ -5,6 +5,8 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
+from catalog import PermissionDenied
+from catalog.lowlevel import is_no_op
 from catalog_agent.features.queries import Queries, QueryExecution
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest, checked_name
@@ -35,8 +37,12 @@ async def replace(call: HttpRequest) -> Response:
 
 
 async def delete(call: HttpRequest) -> Response:
-    """Delete a query."""
-    await call.catalog.do(Queries.delete, call.name("query", missing=MISSING))
+    """Delete a query; it is not an error if it does not exist."""
+    try:
+        await call.catalog.do(Queries.delete, call.name("query", missing=MISSING))
+    except PermissionDenied as denial:
+        if not is_no_op(denial):
+            raise
     return Response()
 
 

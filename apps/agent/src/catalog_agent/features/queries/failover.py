@@ -19,9 +19,11 @@ import trio
 from attrs import evolve
 
 from catalog import (
+    READ,
     Caller,
     CatalogError,
     Instance,
+    Need,
     NoPath,
     PermissionDenied,
     ReadOptions,
@@ -33,7 +35,7 @@ from catalog.lowlevel import RunningNode, evolve_unchecked
 from catalog.operator import Datacenter, MemberHealth
 from catalog.parts import HIDDEN
 from catalog_agent.features.queries.part import Queries
-from catalog_agent.features.queries.values import Failover, QueryResult
+from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
 from catalog_agent.features.server_calls import ServerCalls
 
 log = logging.getLogger("catalog")
@@ -102,12 +104,21 @@ class QueryExecution:
         result = QueryResult(query, shown, reply.value.near, node.config.datacenter)
         servers = node.servers.with_token(reader.token)
         at_once = ReadOptions(options.consistency, max_stale=options.max_stale)
-        return await complete(
+        final = await complete(
             evolve_unchecked(reply, value=result, filtered=reader.filtered),
             partial(node.wan.datacenters, caller),
             lambda there: servers.at(there).query(at_once, Queries.run, query.service),
             node.random,
         )
+        if (query.name or query.is_template) and not caller.may(Need("query", READ, query.name)):
+            return evolve(final, value=evolve(final.value, query=_outline(query)))
+        return final
+
+
+def _outline(query: PreparedQuery) -> PreparedQuery:
+    """Return only what Consul's response shows of a query: its service and its DNS TTL."""
+    service, token = QueryService(query.service.service), query.token and HIDDEN
+    return PreparedQuery(HIDDEN, service, dns_ttl=query.dns_ttl, token=token)
 
 
 def result_of(reply: Reply[QueryResult | None]) -> QueryResult | None:

@@ -14,7 +14,7 @@ from attrs import Factory, define, evolve
 
 import quorum
 from catalog import READ, WRITE, Instance, Need, Refusal, Refused, Reply, Status, needs
-from catalog.lowlevel import nearest_first, require_session, written
+from catalog.lowlevel import ANY_WRITE, nearest_first, require_session, written
 from catalog.parts import SessionRecord, caller, index_of, note_change, now, registry, reply, worst
 from catalog_agent.features.queries.values import PreparedQuery, QueryResult, QueryService
 from catalog_agent.patterns import Pattern
@@ -36,13 +36,17 @@ class Queries:
         query = self.rows.get(id)
         return [Need("query", READ, query.name)] if query and query.name else []
 
+    def _needs_to_explain(self, name: str) -> list[Need]:
+        query = self._resolve(name)
+        return [] if query is None else self._needs_to_read(query.id)
+
     def _needs_to_delete(self, id: str) -> list[Need]:
-        return _needs_to_change(self.rows.get(id))
+        return _needs_to_change(self.rows[id]) if id in self.rows else [ANY_WRITE]
 
     def _needs_to_set(self, query: PreparedQuery) -> list[Need]:
         # Without any permission, anonymous callers could fill the registry with queries.
         own = _needs_to_change(query) or [Need("service", READ, query.service.service)]
-        return own + self._needs_to_delete(query.id)
+        return own + _needs_to_change(self.rows.get(query.id))
 
     @needs()
     def all(self) -> Reply[tuple[PreparedQuery, ...]]:
@@ -56,7 +60,7 @@ class Queries:
         """Return the query with this ID."""
         return reply(self.rows.get(id), index_of(TOPIC))
 
-    @needs()
+    @needs(_needs_to_explain)
     def explain(self, name: str) -> Reply[PreparedQuery | None]:
         """Return the query that a name selects, with its template filled in."""
         return reply(self._resolve(name), index_of(TOPIC))

@@ -114,7 +114,8 @@ class QueryResult:
     """The result of a query."""
 
     query: PreparedQuery
-    """The query, with its template filled in."""
+    """The query, with its template filled in. A caller who may not read it gets only the name of
+    its service and its `dns_ttl`."""
     instances: tuple[Instance, ...]
     near: str = ""
     """The node from which the instances are sorted by distance; empty if they are not sorted."""

@@ -1,0 +1,130 @@
+"""Removes the rows that a caller may not read from any collection; see `Caller.visible`."""
+
+from __future__ import annotations
+
+from array import array
+from collections import UserString, deque
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, MappingView
+from copy import copy
+from enum import Enum
+from ipaddress import IPv4Network, IPv6Network
+from operator import is_
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+
+import quorum
+from catalog._callers import Caller
+from quorumkit._behaviours import FILTERED_COLLECTIONS
+from quorumkit._caching import per_type
+
+Filter: TypeAlias = Callable[[Any, Caller], Any]
+
+_SCALARS: Final = (
+    *(str, bytes, bytearray, memoryview, UserString, int, float),
+    *(range, array, Enum, IPv4Network, IPv6Network),
+)
+"""Types that cannot contain a row, although some of them are iterable."""
+
+
+@runtime_checkable
+class _AnyTable(Protocol):
+    """A `Table` or a `KeptTable`."""
+
+    def scan(self) -> dict[Any, Any]: ...
+
+    def where(self, attribute: str, value: Any) -> dict[Any, Any]: ...
+
+
+def visible(value: Any, caller: Caller) -> Any:
+    """Return a value without its hidden rows; `None` if the whole value is hidden."""
+    if (rule := getattr(type(value), "visible_to", None)) is not None:
+        return rule(value, caller)
+    # The result of a command is replicated, so it must match that of servers that still run 0.6.
+    if not FILTERED_COLLECTIONS.is_active() and _in_command():
+        return _filter_as_in_0_6(value, caller)
+    return _filter_for(type(value))(value, caller)
+
+
+@per_type
+def _filter_for(kind: type) -> Filter:
+    return next((chosen for bases, chosen in _FILTERS if issubclass(kind, bases)), _unchanged)
+
+
+def _unchanged(value: Any, _caller: Caller) -> Any:
+    return value
+
+
+def _shown(items: Iterable[Any], caller: Caller) -> list[Any]:
+    """Return the items that are not hidden. An item that was `None` already stays."""
+    return [new for old in items if (new := caller.visible(old)) is not None or old is None]
+
+
+def _are_same(shown: list[Any], items: Any) -> bool:
+    return len(shown) == len(items) and all(map(is_, shown, items))
+
+
+def _filter_tuple(value: tuple[Any, ...], caller: Caller) -> Any:
+    """Filter a tuple of rows. A record, such as `(key, row)`, is hidden if any field is."""
+    if _are_same(shown := _shown(value, caller), value):
+        return value
+    make = getattr(value, "_make", None)  # a named tuple
+    is_record = make or any(isinstance(one, _SCALARS) for one in value)
+    return None if is_record and len(shown) < len(value) else (make or tuple)(shown)
+
+
+def _filter_builtin(value: Any, caller: Caller) -> Any:
+    if _are_same(shown := _shown(value, caller), value):
+        return value
+    return deque(shown, value.maxlen) if isinstance(value, deque) else type(value)(shown)
+
+
+def _filter_mapping(value: Mapping[Any, Any], caller: Caller) -> Mapping[Any, Any]:
+    """Drop the entries whose key or value is hidden. A `defaultdict` keeps its type and factory."""
+    entries = [(entry, _shown(entry, caller)) for entry in value.items()]
+    if all(_are_same(shown, entry) for entry, shown in entries):
+        return value
+    result = copy(value) if isinstance(value, dict) else {}
+    result.clear()
+    result.update({shown[0]: shown[1] for entry, shown in entries if len(shown) == len(entry)})
+    return result
+
+
+def _refuse_if_hiding(value: Iterable[Any], caller: Caller) -> Any:
+    items = list(value)
+    if not _are_same(_shown(items, caller), items):
+        raise TypeError(
+            f"`visible` cannot filter a {type(value).__name__}: pass its rows as a list, or give "
+            f"that class a method `visible_to`"
+        )
+    return value
+
+
+_FILTERS: Final[tuple[tuple[tuple[type, ...], Filter], ...]] = (
+    (_SCALARS, _unchanged),
+    ((tuple,), _filter_tuple),
+    ((list, set, frozenset, deque), _filter_builtin),
+    ((_AnyTable,), lambda table, caller: _filter_mapping(table.scan(), caller)),
+    ((Mapping,), _filter_mapping),
+    ((ItemsView,), lambda items, caller: _filter_mapping(dict(items), caller).items()),
+    ((MappingView,), _shown),
+    ((Iterator,), lambda items, caller: iter(_shown(items, caller))),
+    ((Iterable,), _refuse_if_hiding),
+)
+"""The first entry that matches a type decides. Other types are records, and stay unchanged."""
+
+
+def _filter_as_in_0_6(value: Any, caller: Caller) -> Any:
+    """Filter only an exact tuple, list or dict."""
+    kind = type(value)
+    if kind is tuple or kind is list:
+        return value if _are_same(shown := _shown(value, caller), value) else kind(shown)
+    if kind is dict:
+        named = ((name, one, caller.visible(one)) for name, one in value.items())
+        return {name: new for name, old, new in named if new is not None or old is None}
+    return value
+
+
+def _in_command() -> bool:
+    try:
+        return quorum.current_call().is_command
+    except RuntimeError:  # an agent filters the result of an offered method
+        return False

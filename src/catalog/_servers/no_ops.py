@@ -1,0 +1,61 @@
+"""Answers commands that have nothing to change, for callers that may not write at all.
+
+Destroying an unknown session needs no permission, as in Consul. But a log entry costs every server
+a disk write, and earns its sender a client session. So the servers deny such a command unless the
+caller has `ANY_WRITE`. That denial proves that the command was a no-op, so reads give its result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeAlias
+
+from attrs import evolve
+
+from catalog._callers import ANY_WRITE
+from catalog._registry.indexes import Indexes
+from catalog._registry.services.part import Services
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.steps import DestroySession, ReadNode, RegisterNode, Step
+from catalog._registry.transactions import Outcome, StepOutcome, Transactions
+
+Read: TypeAlias = Callable[..., Awaitable[Any]]
+"""See `Servers.read`."""
+
+
+def is_no_op(denial: Exception) -> bool:
+    """Return whether the servers denied a command only because the caller lacks `ANY_WRITE`."""
+    # The first match names the resource. A later one could be part of a key.
+    return str(denial).partition(" lacks permission ")[2].startswith(str(ANY_WRITE))
+
+
+async def _latest_index(read: Read, *_args: object, **_kwargs: object) -> int:
+    return int(await read(Indexes.latest))
+
+
+async def _no_session(_read: Read, session: str) -> None:  # noqa: ARG001 - as in `Sessions.renew`
+    return None
+
+
+async def _outcome(read: Read, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:
+    """Run a transaction whose only writes are unchanged nodes and unknown sessions."""
+    reads = tuple(
+        ReadNode(step.node.name) if isinstance(step, RegisterNode) else step
+        for step in steps
+        if not isinstance(step, DestroySession)
+    )
+    outcome: Outcome = (
+        await read(Transactions.read, reads) if reads else Outcome(await _latest_index(read), ())
+    )
+    results = iter(outcome.parts)
+    parts = (StepOutcome() if isinstance(one, DestroySession) else next(results) for one in steps)
+    return evolve(outcome, parts=tuple(parts) if values or not outcome.ok else ())
+
+
+NO_OP_RESULTS: Final[dict[object, Callable[..., Awaitable[Any]]]] = {
+    Services.register_node: _latest_index,
+    Sessions.destroy: _latest_index,
+    Sessions.renew: _no_session,
+    Transactions.apply: _outcome,
+}
+"""For each command, a function that computes its result from a `Read` and its arguments."""
