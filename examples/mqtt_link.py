@@ -4,11 +4,13 @@ Usage:
     python examples/mqtt_link.py HOST PORT
 """
 
+import socket
 import sys
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
+from typing import Any
 
 import trio
 from bus_link import Arrived, Publish, count_to_three
@@ -24,6 +26,10 @@ async def mqtt(host: str, port: int, name: str, arrived: Arrived) -> AsyncIterat
     def subscribe(*_: object) -> None:  # after each reconnection too
         client.subscribe(f"raft/{name}")
 
+    def send_at_once(_client: Client, _data: object, opened: Any) -> None:
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # no Nagle's algorithm
+
+    client.on_socket_open = send_at_once
     client.on_connect = subscribe
     client.on_subscribe = lambda *_: subscribed.set()
     client.on_message = lambda _client, _data, message: arrived(message.payload)

@@ -10,6 +10,7 @@ Each method is a short form of a call of the replicated class, or of a method th
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
@@ -540,7 +541,7 @@ class Client(Catalog):
 
 @asynccontextmanager
 async def connect(
-    address: str | Iterable[str],
+    address: str | Iterable[str] | None = None,
     registry_type: type[BaseRegistry] = Registry,
     *,
     cluster: str | None = None,
@@ -556,7 +557,8 @@ async def connect(
     Args:
         address: `host:port` of any agent, or several as a list or with commas. Clients spread
             over them. Services and sessions belong to the node of the first one that answers, and
-            fail with it. `registered` moves to the next one after 7 s at most.
+            fail with it. `registered` moves to the next one after 7 s at most. Default:
+            `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
         registry_type: the class that the servers replicate, or one with the parts that you call.
         cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
             the client stays with the cluster that it reaches first.
@@ -575,9 +577,13 @@ async def connect(
 
     """
     require_trio("catalog")
+    address = os.environ.get("QUORUM_SERVERS", "") if address is None else address
     addresses = [parse_address(one) for one in address_list(address)]
     if not addresses:
-        raise ConfigError("there is no address to connect to: give host:port of an agent")
+        raise ConfigError(
+            "there is no address to connect to: give host:port of an agent, or start this program "
+            "with `python -m catalog serve MODULE:CLASS --data-dir data -- COMMAND`"
+        )
     secret = read_secret(secret, secret_file, has_certificates=trust is not None, error=ConfigError)
     handshake = Handshake(cluster or "", "", trust=trust if secret is None else SecretTrust(secret))
     async with shielded_tasks() as nursery:  # so that a cancelled block can still clean up

@@ -286,7 +286,8 @@ class Agent(facades.AgentFacade, Catalog[agent.Agent]):
     statistics = awaited(as_async(agent.Agent.statistics), writes=False)
 
 
-def _leader(portal: Portal, inner: agent.Agent) -> Agent:
+def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
+    """Return the agent that a function of `on_leader` gets."""
     return Agent(AsyncioCallers(portal, facades.ended), inner)
 
 
@@ -294,6 +295,6 @@ _keep: Callable[..., AbstractAsyncContextManager[KeptRow[Any]]] = context(api.Ca
 
 connect = opener(api.connect, Catalog, facades.ended)
 open_catalog = opener_with_functions(
-    standard.open_catalog, Agent, facades.ended, partial(facades.adapt_argument, _leader)
+    standard.open_catalog, Agent, facades.ended, partial(facades.adapt_argument, leader_facade)
 )
 open_replica = opener(replicated.open_replica, quorum.aio.Replica, facades.stopped)

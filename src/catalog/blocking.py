@@ -295,7 +295,8 @@ class Agent(facades.AgentFacade, Catalog[agent.Agent]):
     statistics = blocking(as_async(agent.Agent.statistics), writes=False)
 
 
-def _leader(portal: Portal, inner: agent.Agent) -> Agent:
+def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
+    """Return the agent that a function of `on_leader` gets."""
     return Agent(ThreadCallers(portal, facades.ended), inner)
 
 
@@ -303,6 +304,6 @@ _keep: Callable[..., AbstractContextManager[KeptRow[Any]]] = context(api.Catalog
 
 connect = opener(api.connect, Catalog, facades.ended)
 open_catalog = opener_with_functions(
-    standard.open_catalog, Agent, facades.ended, partial(facades.adapt_argument, _leader)
+    standard.open_catalog, Agent, facades.ended, partial(facades.adapt_argument, leader_facade)
 )
 open_replica = opener(replicated.open_replica, quorum.blocking.Replica, facades.stopped)

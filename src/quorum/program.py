@@ -1,6 +1,8 @@
 """A server as a program, with the application that follows `--` on its command line.
 
-This is no supervisor. Nothing is restarted: if either of the two ends, so does the other. So the
+The application starts when the server is ready, and gets each signal as if it ran alone.
+
+This is no supervisor. Nothing is restarted: if either of the two exits, so does the other. So the
 application and its server always come from the same start, and thus from the same release.
 """
 
@@ -10,18 +12,21 @@ import os
 import shutil
 import signal
 from argparse import ArgumentParser
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
-from logging import ERROR, INFO
-from subprocess import Popen
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing, suppress
+from itertools import count
+from logging import ERROR, INFO, WARNING
 from typing import Final, cast
 
 import trio
 
+from quorum import health
+from quorum._application import SIGNAL_STATUS, Application, Witness
+from quorum._loading import load_object
 from quorum._log import log_event
 from quorum._remote.client import SERVERS_VARIABLE, TLS_VARIABLES
 from quorum._trio.server import Server, loop_of
-from quorum.errors import ConfigError
+from quorum.errors import ConfigError, QuorumError
 from quorum.monitoring import serve_monitoring
 from quorum.net._tcp import TcpLinks
 from quorum.settings import Settings
@@ -29,15 +34,27 @@ from quorumkit._addresses import WILDCARDS, Address, format_address, parse_addre
 from quorumkit._durable_files import fixed_path
 from quorumkit._nursery import background_tasks
 from quorumkit._secret import FILE_VARIABLE, VARIABLE
-from quorumkit._system import RELOAD_SIGNALS, STOP_SIGNALS, end_with_parent
+from quorumkit._system import (
+    RELOAD_SIGNALS,
+    STOP_SIGNALS,
+    SUSPEND_SIGNALS,
+    forwardable_signals,
+    signals_named,
+    suspend,
+)
 
-__all__ = ["add_application", "run_program"]
+__all__ = ["add_application", "load_object", "run_program"]
 
-STOP_SECONDS_MAX: Final = 45.0
-"""The application is killed so long after SIGTERM. gunicorn needs 30 s, and systemd allows 90."""
+ENDING_SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS, *signals_named("SIGQUIT", "SIGUSR2"))
+"""These stop a server that has no running application. nodemon restarts with SIGUSR2."""
 
-SIGNAL_STATUS: Final = 128
-"""As in a shell, a process that a signal has ended has this status plus the signal's number."""
+READY_POLL_SECONDS: Final = 0.05
+POLLS_PER_REPORT: Final = 60
+"""While the application waits, the log gives the reason every three seconds, if it has changed."""
+
+SAVE_PAUSE_SECONDS_MIN: Final = 1.0
+SAVE_PAUSE_FACTOR: Final = 4
+"""While the application stops, snapshots are a second apart, or four times their own duration."""
 
 
 def add_application(parser: ArgumentParser) -> None:
@@ -50,82 +67,124 @@ def add_application(parser: ArgumentParser) -> None:
 
 async def run_program(
     opening: AbstractAsyncContextManager[Server],
-    settings: Settings,
+    settings: Settings | None,
     http: Address | None,
     command: Sequence[str] | None,
 ) -> int:
-    """Run a server until a signal or the application's end, and return the exit status."""
+    """Run a server until a signal or its application's exit, and return the exit status.
+
+    Args:
+        opening: runs the server. A stop signal cancels it while it is being entered.
+        settings: those of the server, from which the application gets the variables for
+            `connect()`. With None, it gets `os.environ` as `opening` has left it.
+        http: the address for `/health/live`, `/health/ready` and `/metrics`, if any.
+        command: the application and its arguments, if there is one.
+
+    Raises:
+        ConfigError: the application is not installed.
+
+    """
     if command and not shutil.which(command[0]):
         raise ConfigError(f"{command[0]} is not a program: install it, or give its full path")
-    # Nothing can be reloaded, so SIGHUP is a clean stop too, except under `nohup`.
-    hangup = [each for each in RELOAD_SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
-    with trio.open_signal_receiver(*STOP_SIGNALS, *hangup) as signals:
-        async with AsyncExitStack() as after_server, opening as server, background_tasks() as tasks:
-            if http is not None:
-                await tasks.start(serve_monitoring, server, http)
-            if not command:
-                await anext(signals)
-                return 0
-            application = _Application(command, _variables(server, settings))
-            after_server.push_async_callback(application.stop)  # in case the server fails
+    witness = Witness()
+    program = _Program(command or (), witness)
+    with trio.open_signal_receiver(*program.caught) as signals, closing(witness):
+        async with background_tasks() as outer_tasks, AsyncExitStack() as after_server:
+            outer_tasks.start_soon(program.handle, signals)
+            with program.starting:
+                async with opening as server, background_tasks() as tasks:
+                    program.is_open = True
+                    if http is not None:
+                        await tasks.start(serve_monitoring, server, http)
+                    if not command:
+                        await program.stopping.wait()
+                    elif await program.wait_until_ready(server):
+                        variables = _variables(server, settings) if settings else dict(os.environ)
+                        await program.run_application(server, variables, after_server)
+    return program.status
+
+
+class _Program:
+    """Decides what each signal means before, during and after the run of the application."""
+
+    def __init__(self, command: Sequence[str], witness: Witness) -> None:
+        self._command, self._witness = command, witness
+        wanted = forwardable_signals() if command else (*ENDING_SIGNALS, *signals_named("SIGUSR1"))
+        self._ignored = {each for each in wanted if signal.getsignal(each) == signal.SIG_IGN}
+        self.caught = set(wanted) - self._ignored.intersection(RELOAD_SIGNALS)  # as under `nohup`
+        self.starting, self.is_open = trio.CancelScope(), False
+        self.stopping = trio.Event()
+        self.status = 0
+        self._application: Application | None = None
+
+    async def handle(self, signals: AsyncIterator[int]) -> None:
+        """Act on each signal, until cancelled."""
+        async for number in signals:
+            if self._application is not None:
+                await self._forward(number, self._application)
+            elif number in SUSPEND_SIGNALS:
+                suspend(number)
+            elif number in ENDING_SIGNALS:
+                self.stopping.set()
+                if not self.is_open:
+                    self.starting.cancel()
+
+    async def _forward(self, number: int, application: Application) -> None:
+        if number in (*STOP_SIGNALS, *RELOAD_SIGNALS, *signals_named("SIGQUIT")):
+            self.stopping.set()
+        if number in RELOAD_SIGNALS:  # a reload would leave the server with the old release
+            application.send(signal.SIGTERM)
+        elif not (await self._witness.has_received(number) and application.is_in_our_group()):
+            application.send(number)
+        elif number in SUSPEND_SIGNALS:  # Ctrl-Z: the shell waits for us, not for the application
+            suspend(number)
+
+    async def wait_until_ready(self, server: Server) -> bool:
+        """Wait for the server, however long it takes. Return False if a signal stops it first."""
+        reported = ""
+        for polls in count(1):
+            if self.stopping.is_set() or not (why := health.check(server.statistics()).why):
+                break
+            if polls % POLLS_PER_REPORT == 0 and why != reported:
+                text = "%(program)s starts when its server is ready, which it is not yet: %(reason)s"
+                log_event(WARNING, "application_waits", text, program=self._command[0], reason=why)
+                reported = why
+            await trio.sleep(READY_POLL_SECONDS)
+        return not self.stopping.is_set()
+
+    async def run_application(
+        self, server: Server, variables: Mapping[str, str], after_server: AsyncExitStack
+    ) -> None:
+        """Start the application, wait for its exit, and set `status`."""
+        application = self._application = Application(self._command, variables, self._ignored)
+        after_server.push_async_callback(application.stop)  # in case the server fails
+        self._witness.start(self.caught)
+        async with background_tasks() as tasks:
+            tasks.start_soon(self._save_while_stopping, server)
             if os.getpid() == 1:
                 tasks.start_soon(application.reap_orphans)
-            status = await application.run_until(signals)
-    return status
-
-
-class _Application:
-    """The child process. It stays in our process group, so that it can use the terminal."""
-
-    def __init__(self, command: Sequence[str], variables: dict[str, str]) -> None:
-        self._name, self._was_stopped = command[0], False
-        self._process = Popen(command, env=variables, preexec_fn=end_with_parent())  # noqa: S603, PLW1509 - the user's command; the function takes no lock
-
-    async def run_until(self, signals: AsyncIterator[int]) -> int:
-        """Wait for the end, which a signal brings about. Return the exit status."""
-
-        async def stop_at_signal() -> None:
-            await anext(signals)
-            await self.stop()
-
-        async with background_tasks() as tasks:
-            tasks.start_soon(stop_at_signal)
-            status = await self._wait()
-        if self._was_stopped and status - SIGNAL_STATUS in (*STOP_SIGNALS, *RELOAD_SIGNALS):
+            status = await application.wait()
+        if self.stopping.is_set() and status - SIGNAL_STATUS in (*STOP_SIGNALS, *RELOAD_SIGNALS):
             status = 0
         text = "%(program)s has ended with the status %(status)d, so its server stops"
         level = ERROR if status else INFO
-        log_event(level, "application_ended", text, program=self._name, status=status)
-        return status
+        log_event(level, "application_ended", text, program=application.name, status=status)
+        self.status = status
 
-    async def stop(self) -> None:
-        """End the process if it still runs, also if the caller is cancelled."""
-        self._was_stopped = True
-        self._process.terminate()
-        with trio.move_on_after(STOP_SECONDS_MAX, shield=True):
-            await self._wait()
-            return
-        text = "%(program)s is killed, as it has not ended at SIGTERM. uWSGI needs --die-on-term"
-        log_event(ERROR, "application_killed", text, program=self._name)
-        self._process.kill()
+    async def _save_while_stopping(self, server: Server) -> None:
+        """Keep a current snapshot, because the manager may kill us before the application exits.
 
-    async def reap_orphans(self) -> None:
-        """Collect ended processes that have lost their parents, which is the duty of process 1."""
-        with trio.open_signal_receiver(signal.SIGCHLD) as signals:
-            while True:
-                self._reap_ended_orphans()
-                await anext(signals)
-
-    def _reap_ended_orphans(self) -> None:
-        with suppress(ChildProcessError):  # another thread has collected its own child
-            while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-                if ended.si_pid == self._process.pid:
-                    return  # `_wait` needs that status
-                os.waitpid(ended.si_pid, 0)
-
-    async def _wait(self) -> int:
-        code = await trio.to_thread.run_sync(self._process.wait, abandon_on_cancel=True)
-        return code if code >= 0 else SIGNAL_STATUS - code
+        Without it, the next release would have to replay the log with edited commands.
+        """
+        await self.stopping.wait()
+        pause = SAVE_PAUSE_SECONDS_MIN
+        while True:
+            await trio.sleep(pause)
+            began, statistics = trio.current_time(), server.statistics()
+            if statistics.applied > statistics.snapshot_index and not statistics.difference:
+                with suppress(QuorumError):  # the server logs why it cannot save
+                    await server.take_snapshot()
+            pause = max(SAVE_PAUSE_SECONDS_MIN, SAVE_PAUSE_FACTOR * (trio.current_time() - began))
 
 
 def _variables(server: Server, settings: Settings) -> dict[str, str]:

@@ -11,7 +11,7 @@ import trio
 
 from quorumkit._addresses import WILDCARDS, Address, is_ip_address, is_localhost
 from quorumkit._streams import raw_stream
-from quorumkit._system import open_socket
+from quorumkit._system import close_in_children, open_socket
 
 log = logging.getLogger("quorumkit")
 
@@ -23,7 +23,7 @@ MAPPED: Final = "::ffff:"
 
 
 async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
-    """Listen for TCP connections.
+    """Listen for TCP connections. Forked children do not keep the port.
 
     `::` stands for all addresses of the machine. It includes IPv4, which trio's own function always
     excludes.
@@ -31,6 +31,8 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
     host, port = address
     if host != ANY_IPV6:
         listeners = await trio.open_tcp_listeners(port, host=host)
+        for listener in listeners:
+            close_in_children(listener)
         _warn_if_loopback(host, [one.socket.getsockname()[0] for one in listeners])
         return listeners
     listening = trio.socket.from_stdlib_socket(open_socket(socket.AF_INET6, socket.SOCK_STREAM))

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from io import FileIO
 from math import isclose
 from pathlib import Path
 from threading import TIMEOUT_MAX, Lock, current_thread, main_thread
@@ -32,12 +33,23 @@ T = TypeVar("T")
 
 IS_WINDOWS: Final = sys.platform == "win32"
 
-STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM) + (
-    (signal.SIGBREAK,) if hasattr(signal, "SIGBREAK") else ()
-)
+
+def signals_named(*names: str) -> tuple[signal.Signals, ...]:
+    """Return those of these signals that the system has."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
+
+STOP_SIGNALS: Final = signals_named("SIGINT", "SIGTERM", "SIGBREAK")
 """The signals that ask a program to stop. On Windows other programs can send only Ctrl-Break."""
-RELOAD_SIGNALS: Final = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()
+RELOAD_SIGNALS: Final = signals_named("SIGHUP")
 """The signal that asks a daemon to read its settings again, if the system has one."""
+SUSPEND_SIGNALS: Final = signals_named("SIGTSTP", "SIGTTIN", "SIGTTOU")
+"""The signals with which a terminal suspends a job."""
+_OWN_SIGNALS: Final = signals_named(
+    "SIGKILL", "SIGSTOP", "SIGABRT", "SIGBUS", "SIGFPE", "SIGILL", "SIGSEGV", "SIGSYS", "SIGTRAP",
+    "SIGCHLD", "SIGPIPE", "SIGXCPU", "SIGXFSZ", "SIGPROF", "SIGVTALRM",
+)  # fmt: skip
+"""Signals that cannot be caught, or that concern a process's own faults, children and timers."""
 
 PORT_TAKEN: Final = (errno.EADDRINUSE, errno.EACCES) if IS_WINDOWS else (errno.EADDRINUSE,)
 """The errors of `bind` after which another port may work. Windows reserves ranges of ports."""
@@ -193,6 +205,8 @@ def _sync_drive(descriptor: int, full_sync: int) -> None:
 def lock_file(path: Path) -> ExitStack:
     """Lock a file, which is created if needed, until the result is closed or the process ends.
 
+    A forked child does not keep the lock.
+
     Raises:
         BlockingIOError: it is locked already, by this process or another one.
         OSError: it cannot be opened.
@@ -200,9 +214,9 @@ def lock_file(path: Path) -> ExitStack:
     """
     with ExitStack() as held:
         if fcntl is not None:
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-            held.callback(os.close, descriptor)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            file = held.enter_context(FileIO(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+"))
+            close_in_children(file)
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         else:
             import filelock  # noqa: PLC0415 - it is installed only on Windows
 
@@ -217,11 +231,12 @@ def lock_file(path: Path) -> ExitStack:
 
 
 def open_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
-    """Return a socket to bind. One for IPv6 serves IPv4 too.
+    """Return a socket to bind, which forked children close. One for IPv6 serves IPv4 too.
 
     macOS refuses a datagram that exceeds the send buffer, which has 9,216 bytes by default.
     """
     opened = socket.socket(family, kind)
+    close_in_children(opened)
     if family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     # On Windows, this option would let two processes share the port.
@@ -252,19 +267,27 @@ def keep_alive(stream: trio.SocketStream) -> None:
                 stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
-_not_for_children: WeakSet[trio.socket.SocketType] = WeakSet()
+_not_for_children: WeakSet[socket.socket | trio.socket.SocketType | FileIO] = WeakSet()
 
 
-def close_in_children(stream: trio.abc.Stream) -> None:
-    """Close this connection in forked children, so that it ends when this process does."""
-    if isinstance(stream, trio.SocketStream):
-        _not_for_children.add(stream.socket)
+def close_in_children(held: object) -> None:
+    """Close a socket, a TCP stream or listener, or a file in forked children; ignore other objects.
+
+    So a connection, a port or a lock is released when this process dies, even if a child lives on.
+    """
+    if isinstance(held, trio.SocketStream | trio.SocketListener):
+        _not_for_children.add(held.socket)
+    elif isinstance(held, socket.socket | FileIO):
+        _not_for_children.add(held)
 
 
 def _close_inherited() -> None:
     for one in _not_for_children:
         with suppress(OSError):  # it is closed already
-            os.close(one.detach())
+            if isinstance(one, FileIO):
+                one.close()
+            else:
+                os.close(one.detach())  # trio's `close` would change the parent's epoll set
 
 
 if hasattr(os, "register_at_fork"):
@@ -335,6 +358,25 @@ def acquire(lock: Lock, seconds: float) -> bool:
             if lock.acquire(timeout=_INTERRUPT_SECONDS):
                 return True
     return lock.acquire() if seconds > TIMEOUT_MAX else lock.acquire(timeout=max(0.0, seconds))
+
+
+def is_plain_python() -> bool:
+    """Return whether `sys.executable` can run a script: it is no bundle, and embeds no Python."""
+    return Path(sys.executable or "").name.lower().startswith("py") and not hasattr(sys, "frozen")
+
+
+def forwardable_signals() -> list[int]:
+    """Return the signals that a wrapper can pass on to its child."""
+    numbers = signal.valid_signals().difference(_OWN_SIGNALS)
+    # Python cannot restore a handler that native code has installed, as a profiler may.
+    return [number for number in numbers if signal.getsignal(number) is not None]
+
+
+def suspend(number: int) -> None:
+    """Let one of `SUSPEND_SIGNALS` suspend this process despite its handler, until SIGCONT."""
+    handler = signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+    signal.signal(number, handler)
 
 
 def end_with_parent() -> Callable[[], object] | None:

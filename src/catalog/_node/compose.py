@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from dataclasses import is_dataclass
 from random import Random
 
 import rumor
@@ -45,6 +46,12 @@ async def compose(
         raise ConfigError(
             f"the registry must be a new object of a subclass of BaseRegistry, such as "
             f"`Registry()`, not {registry!r:.100}"
+        )
+    if is_dataclass(registry) and not hasattr(registry, "tokens"):
+        raise ConfigError(
+            f"{type(registry).__name__} is a dataclass, which does not initialise the fields of "
+            f"its base class: replace `@dataclass` by `@attrs.define`, and "
+            f"`field(default_factory=Table)` by `attrs.Factory(Table)`"
         )
     check_reactions(registry)
     random = random or Random()

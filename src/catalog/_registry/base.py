@@ -25,6 +25,9 @@ class BaseRegistry(quorum.Guarded):
     A method of the class, or of one of its parts, declares with `needs` who may call it.
     """
 
+    __served_by__ = "python -m catalog serve"
+    """`quorum serve` refuses the class, and recommends this command."""
+
     tokens: Tokens = Factory(Tokens)
     indexes: Indexes = Factory(Indexes)
     settings: Settings = Factory(Settings)

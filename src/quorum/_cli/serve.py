@@ -5,8 +5,9 @@ A cluster of one server, for development, alone or with its application:
     quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
     quorum serve shop:Shop --data-dir data -- gunicorn web:app
 
-The application starts when the server listens, and its `connect()` needs no arguments. A signal
-ends it before the server. If either ends, so does the other. To deploy, restart the whole command.
+The application starts when the server is ready, and its `connect()` needs no arguments. It gets
+each signal unchanged, except that SIGHUP becomes SIGTERM. If either exits, so does the other. To
+deploy, restart the whole command. For a registry, use `python -m catalog serve`.
 
 Several machines share a secret; see `quorum secret`. Run `quorum init data` once, on one of them.
 Their commands then differ only in --listen:
@@ -39,9 +40,10 @@ from quorum._cli.options import add_secret_file
 from quorum._loading import load_object
 from quorum._replica.serve import serve_with
 from quorum._trio.server import Server
-from quorum.errors import MachineFailed, QuorumError
+from quorum.errors import ConfigError, MachineFailed, QuorumError
 from quorum.program import add_application, run_program
 from quorum.settings import Settings, load_settings
+from quorum.storage._founding import is_new
 from quorumkit._addresses import parse_address
 from quorumkit._collector import short_collections
 from quorumkit._system import switch_threads_often
@@ -54,6 +56,7 @@ def run(options: Namespace) -> int:
         state = load_object(options.state)
         logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
         settings = load_settings(default_cluster=type(state).__name__.lower(), **_settings(options))
+        _check_command(state, options.state, settings.directory)
         opening = _open_server(state, settings)
         return trio.run(run_program, opening, settings, options.http, options.application)
     except MachineFailed:
@@ -61,6 +64,17 @@ def run(options: Namespace) -> int:
     except (QuorumError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
+
+
+def _check_command(state: object, target: str, directory: Path) -> None:
+    """Refuse a class that names another command as its server, as a registry does."""
+    if (command := getattr(state, "__served_by__", None)) is None:
+        return
+    problem = f"{target} needs its own kind of server, without which its clients cannot connect"
+    if is_new(directory):
+        raise ConfigError(f"{problem}: run `{command} {target} --data-dir {directory}`")
+    # Release 0.6 has served such a class to clients of `quorum.connect`, and its data stays usable.
+    sys.stderr.write(f"warning: {problem}: see `{command} --help`\n")
 
 
 @asynccontextmanager

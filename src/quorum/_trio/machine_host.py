@@ -92,6 +92,7 @@ class MachineHost:
         self._on_disk = machine if isinstance(machine, OnDisk) else None
         self._readers = trio.CapacityLimiter(READERS_MAX)
         self._exports = count()
+        self._node = "NAME"
 
     # Start and stop.
 
@@ -100,6 +101,7 @@ class MachineHost:
         if self._on_disk is None:
             return
         self.directory = storage.state_directory
+        self._node = getattr(storage, "node", self._node)
         if self.directory is not None:
             self.thread = self.thread or WorkerThread("state machine")
         try:
@@ -135,11 +137,22 @@ class MachineHost:
         if self.index > found.entries.last:
             raise StorageError(
                 f"the state in {self.directory} has entry {self.index}, but the log ends at "
-                f"{found.entries.last}, so they do not belong together. {_REPAIR}"
+                f"{found.entries.last}, so they do not belong together. {self._how_to_rescue()}"
             )
         if self.index < max(1, found.mark.index):
             return None
         return Log(found.mark, found.entries, found.base_term).mark_at(self.index)
+
+    def _how_to_rescue(self) -> str:
+        """Return the steps for an intact state that does not fit the log."""
+        assert self.directory is not None
+        home = self.directory.parent
+        return (
+            f"That happens in a file-level copy of a running server. If the other servers are a "
+            f"healthy majority, move everything out of {home}, and start this server again. If "
+            f"this is the best copy that is left, make it a new cluster with "
+            f"`quorum recover {home} --members {self._node} --yes`"
+        )
 
     async def close(self) -> None:
         """Wait for the call under way, and close a machine on disk."""
@@ -196,11 +209,11 @@ class MachineHost:
 
     async def check_restorable(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:
         """Raise `StorageError` if a snapshot that is to be restored is only a checkpoint."""
-        if snapshot.size == len(CHECKPOINT) and await snapshot.read(0, snapshot.size) == CHECKPOINT:
+        if await is_checkpoint(snapshot):
             raise StorageError(
                 f"the log begins after entry {mark.index}, but the state machine's own files have "
                 f"only entry {self.index}: they were lost or replaced, and this server stops. "
-                f"{_REPAIR}"
+                f"{self._how_to_rescue() if self.index else _REPAIR}"
             )
 
     async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
@@ -222,6 +235,11 @@ class MachineHost:
         with _exporting(directory):
             index, export = await self.call(begin)
         return index, open_export
+
+
+async def is_checkpoint(snapshot: StoredSnapshot) -> bool:
+    """Return whether a snapshot has no state, and only stands for that of a machine on disk."""
+    return snapshot.size == len(CHECKPOINT) and await snapshot.read(0, snapshot.size) == CHECKPOINT
 
 
 @contextmanager

@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from contextvars import Context
 from logging import WARNING
 from time import time_ns
@@ -26,7 +27,7 @@ from quorum._trio.applier import Applier
 from quorum._trio.counters import Counters
 from quorum._trio.futures import PendingTasks
 from quorum._trio.inbox import Inbox
-from quorum._trio.machine_host import CHECKPOINT, MachineHost
+from quorum._trio.machine_host import CHECKPOINT, MachineHost, is_checkpoint
 from quorum._trio.offloader import Offloader
 from quorum._trio.snapshot_taker import SnapshotTaker
 from quorum.errors import ConfigError, MachineFailed, StorageError
@@ -80,7 +81,11 @@ async def finish_recovery(
     if not is_told:
         inbox = Inbox()
         taker = SnapshotTaker(host, storage, Offloader(fork=False), inbox, Counters())
-        await Applier(host, storage, PendingTasks(Config()), inbox, taker).replay(found)
+        applier = Applier(host, storage, PendingTasks(Config()), inbox, taker)
+        if await _has_state_of_other_moment(host, storage, found):
+            await _adopt_state(id, host, applier, found)
+        else:
+            await applier.replay(found)
 
     def tell() -> SnapshotData:
         if not is_told:
@@ -109,6 +114,39 @@ async def finish_recovery(
         index=mark.index,
     )
     return evolve(found, mark=mark, entries=Entries(mark.index + 1), base_term=mark.term)
+
+
+async def _has_state_of_other_moment(host: MachineHost, storage: Storage, found: Recovered) -> bool:
+    """Return whether a machine on disk has an intact state that is not within the log.
+
+    A file-level copy of a running server reads the journal earlier or later than that state.
+    """
+    if host.index >= found.entries.last:  # the last entry is that of the recovery
+        return True
+    if not 0 < host.index < found.mark.index:
+        return False
+    with closing(await storage.open_snapshot(found.mark)) as snapshot:
+        return await is_checkpoint(snapshot)
+
+
+async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, found: Recovered) -> None:
+    """Continue from the machine's own state, with the log's later entries if they follow it."""
+    index, entries = host.index, found.entries
+    log = Log(found.mark, entries, found.base_term)
+    if entries.first <= index + 1 <= entries.last:
+        await applier.resume(evolve(found.mark, index=index))
+        await applier.replay_run(entries.slice(index + 1, entries.last + 1))
+        return
+    await applier.resume(evolve(log.mark_at(entries.last), index=index))
+    log_event(
+        WARNING,
+        "log_discarded",
+        "%(server)s recovers its state as of entry %(index)d, and discards its log, which ends at "
+        "entry %(last)d but does not continue that state. Any writes after entry %(index)d are lost",
+        server=id,
+        index=index,
+        last=entries.last - 1,
+    )
 
 
 def _first_mark(found: Recovered) -> SnapshotMark | None:

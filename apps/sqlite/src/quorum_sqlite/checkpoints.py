@@ -7,6 +7,9 @@ lacks. These steps make a power cut harmless at any moment:
 2. A thread copies the oldest of these files into the database file, and syncs that. A torn page
    does no harm, because a restart still reads its frame.
 3. The thread replaces `checkpoint` by one without that file, and then removes the file.
+
+A file-level copy of a running server can combine files from different moments. So `checkpoint`
+ends with a `_Fingerprint` of the pages, which each start checks. Release 0.6 ignores it.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ import logging
 import os
 from collections.abc import Callable, Iterator
 from copy import deepcopy
+from io import BytesIO
 from pathlib import Path
 from threading import Condition, Event, Lock, Thread
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 import cbor2
@@ -46,6 +50,15 @@ _CHECKSUM_OF_INTACT_FILE: Final = crc32(bytes(4))
 log = logging.getLogger("quorum.sqlite")
 
 
+class _Fingerprint(NamedTuple):
+    """Ties a checkpoint to the database file."""
+
+    pages: int
+    """The result of `PageFile.fingerprint`."""
+    inode: int
+    """That of the database file. Another one shows that the files were copied."""
+
+
 @frozen
 class _Checkpoint:
     """The content of the file `checkpoint`."""
@@ -65,6 +78,8 @@ class _Checkpoint:
         data = MAGIC + cbor2.dumps(
             [self.index, self.state, self.file.path.name, closed, self.staged]
         )
+        pages = self.file.fingerprint(self.closed, self.state["count"])
+        data += cbor2.dumps(_Fingerprint(pages, self.file.path.stat().st_ino))
         return data + crc32(data).to_bytes(4, "little")
 
 
@@ -121,8 +136,15 @@ class Checkpoints:
             raise ValueError(f"{self._path} is damaged")
         if not data.startswith(MAGIC):
             return _read_checkpoint_of_0_5(self._directory, split([data]))
-        index, state, name, closed, staged = cbor2.loads(data[len(MAGIC) : -4])
+        stream = BytesIO(data[len(MAGIC) : -4])
+        index, state, name, closed, staged = cbor2.load(stream)
+        rest = stream.read()  # a checkpoint of 0.6 has no fingerprint
+        # In a copy, the oldest frames may have reached the database file. The check proves that.
+        while rest and closed and not (self._directory / closed[0][0]).exists():
+            del closed[0]
         file = PageFile(self._directory / name, tuple(map(self._load_frames, closed)))
+        if rest:
+            _check_pages(file, state["count"], _Fingerprint(*cbor2.loads(rest)))
         return index, state, file, self._load_frames(staged)
 
     def _load_frames(self, saved: Saved | None) -> Frames:
@@ -223,6 +245,25 @@ class Checkpoints:
                     if page == DAMAGED:
                         file.read(number)  # this asks for a repair
             yield from pages.items()
+
+
+def _check_pages(file: PageFile, count: int, expected: _Fingerprint) -> None:
+    """Raise `StorageError` unless the file and its frames have the pages of their checkpoint.
+
+    An ordinary start reads only the checksums, and damaged pages are repaired when they are found.
+    """
+    closed, is_copy = file.changes.closed, file.path.stat().st_ino != expected.inode
+    if not is_copy and file.fingerprint(closed, count) == expected.pages:
+        return
+    if file.fingerprint(closed, count, reads_pages=True) != expected.pages:
+        raise StorageError(
+            f"{file.path} does not have the pages of its checkpoint: it is damaged, or was copied "
+            f"while its server ran. No command can repair these files. If the other servers are a "
+            f"healthy majority, move everything out of {file.path.parent.parent}, and start this "
+            f"server again. Otherwise use another copy, or `quorum backup restore`"
+        )
+    if file.fingerprint(closed, count) != expected.pages:
+        file.rewrite_checksums()
 
 
 def _read_checkpoint_of_0_5(

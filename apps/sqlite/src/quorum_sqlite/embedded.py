@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import socket
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from subprocess import Popen, TimeoutExpired
+from threading import Event, Thread
 from typing import Final
 
 STOP_SECONDS_MAX: Final = 120.0
@@ -17,6 +20,8 @@ STOP_SECONDS_MAX: Final = 120.0
 
 _CHILD_VARIABLE: Final = "QUORUMKIT_IN_SERVER_PROCESS"
 """Keeps a bundle that looks like Python from starting itself again and again."""
+
+log = logging.getLogger("quorum.sqlite")
 
 
 @contextmanager
@@ -38,8 +43,9 @@ def serve(
     """Run this machine's server for as long as the `with` block. Statements wait for a leader.
 
     The server is a child process, which ends with the block or with this process. It is not
-    restarted, and its warnings go to standard error. Only one process can call this for a
-    directory. For several workers, run `quorum-sqlite serve ... -- gunicorn site.wsgi` instead.
+    restarted: its death is logged at once, and raised at the end of the block. Its warnings go to
+    standard error. Only one process can call this for a directory. For several workers, run
+    `quorum-sqlite serve ... -- gunicorn site.wsgi` instead.
 
     Args:
         name, directory, members, listen, cluster, file: as for `quorum.serve`, with the same
@@ -74,20 +80,34 @@ def _child_process(settings: str) -> Iterator[None]:
         with theirs:
             ours.sendall(f"{settings}\n".encode())
             child = _start(theirs)
-        answer = ""
+        answer, is_stopping = "", Event()
         try:
             with suppress(ConnectionError):  # it has ended before it read the settings
                 answer = answers.readline()
             if answer == "\n":
+                watch = partial(_report_death, ours, owner, is_stopping)
+                Thread(target=watch, name="database server", daemon=True).start()
                 yield
         finally:
+            is_stopping.set()
             if os.getpid() == owner:  # a fork that leaves the block does not end the server
                 _stop(child, ours)
-        if os.getpid() == owner:
-            reason = (answer + answers.read()).strip()
-            if reason or child.returncode or not answer:
-                reason = reason or f"its exit status is {child.returncode}; see standard error"
-                raise ChildProcessError(f"the database server has failed: {reason}")
+        # The exit status proves nothing: it is 0 if the application has collected the child itself.
+        if os.getpid() == owner and (said := answer + answers.read()) != "\n\n":
+            status = f", and its exit status is {child.returncode}" if child.returncode else ""
+            reason = said.strip() or f"it was killed or has crashed{status}; see standard error"
+            raise ChildProcessError(f"the database server has failed: {reason}")
+
+
+def _report_death(connection: socket.socket, owner: int, is_stopping: Event) -> None:
+    """Log an error as soon as the server exits, because the block may last for months."""
+    with suppress(OSError):
+        connection.recv(1, socket.MSG_PEEK)  # the end of the block reads the message
+    if not is_stopping.is_set() and os.getpid() == owner:  # under gevent, a fork has this task too
+        log.error(
+            "The database server has exited, so statements fail until this program is restarted. "
+            "If it has written no error to standard error, it was killed, as for lack of memory"
+        )
 
 
 def _start(connection: socket.socket) -> Popen[bytes]:

@@ -186,6 +186,7 @@ class PageMachine(StateMachine, OnDisk):
                         self.file.repair(number, page)
                         self.shared.publish(self.file, state.id, state.count)
                         del state.wanted[number]
+                        self._is_checkpoint_due = True  # the last one may record the damaged page
         state.wanted = {page: since for page, since in state.wanted.items() if page < state.count}
         state.turns += queue[:1] != before[:1]
         state.signs_of_life += queue != before or queue[:1] == [sender]

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from weakref import WeakSet, finalize
 from zlib import crc32
 
-from quorum_sqlite.frames import DAMAGED, Frames, PageMap, checksum, write_records
+from quorum_sqlite.frames import DAMAGED, Frames, PageMap, checksum, write_all, write_records
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
 from quorumkit import sync_file
 
@@ -178,6 +178,39 @@ class PageFile:
     def stored_checksums(self, numbers: range) -> list[bytes]:
         """Return the checksums of consecutive pages."""
         return _read(self._checksums, numbers, _CHECKSUM.size)
+
+    def fingerprint(
+        self, closed: tuple[Frames, ...], count: int, *, reads_pages: bool = False
+    ) -> int:
+        """Return a CRC-32 of the checksums of `count` pages, in this file or else in these frames.
+
+        Copying the frames into the file does not change it. With `reads_pages`, the checksums are
+        computed from the pages, which reads a thousand times as much.
+        """
+        size = _CHECKSUM.size
+        if reads_pages:
+            checksums = bytearray().join(self._computed_checksums(count))
+        else:
+            stored = _read(self._checksums, range(1), count * size)[0] if count else b""
+            checksums = bytearray(stored.ljust(count * size, b"\0"))
+        for frames in closed:
+            for number in (each for each in frames if each < count):
+                if reads_pages:
+                    page_checksum = checksum(number, frames[number])
+                else:
+                    _, _, page_checksum = frames.entry(frames.find(number, len(frames)))
+                _CHECKSUM.pack_into(checksums, number * size, page_checksum)
+        return crc32(checksums)
+
+    def rewrite_checksums(self) -> None:
+        """Replace the stored checksums. Call this only if the pages are known to be right."""
+        write_all(self._checksums, b"".join(self._computed_checksums(self.stored_count())), 0)
+        sync_file(self._checksums)
+
+    def _computed_checksums(self, count: int) -> Iterator[bytes]:
+        for first in range(0, count, PAGES_MAX):
+            numbers = range(first, min(first + PAGES_MAX, count))
+            yield b"".join(map(packed_checksum, numbers, _read(self._pages, numbers, PAGE)))
 
     def keep_for_views(self, numbers: Iterable[int]) -> None:
         """Give each view the old content of these pages, if it would notice their change."""

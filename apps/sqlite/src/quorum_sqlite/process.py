@@ -4,7 +4,8 @@ The server can never run in a thread of the application, where it would need the
 that while it waits for a connection that another thread is using, which waits for the server.
 
 Standard input is a socket. The parent sends the settings as a line of JSON, and shuts its side down
-to stop the server. The child sends an empty line when it runs, and the text of its error, if any.
+to stop the server. The child sends an empty line when it runs. At its end it sends another one, or
+the text of its error.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ def main(parent_pid: int) -> None:
             with suppress(OSError):
                 parent.sendall(str(error).encode(errors="replace"))
             sys.exit(f"the database server has failed: {error}")
+        with suppress(OSError):
+            parent.sendall(b"\n")
 
 
 async def _serve(given: dict[str, Any], parent: socket.socket, parent_pid: int) -> None:

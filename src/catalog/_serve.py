@@ -1,0 +1,208 @@
+r"""Run one server of a registry until SIGTERM or SIGINT. Programs use `catalog.connect`.
+
+A cluster of one server, for development, alone or with its application:
+
+    python -m catalog serve fleet:Fleet --data-dir data
+    python -m catalog serve fleet:Fleet --data-dir data -- uvicorn web:app
+
+The application starts when the server is ready, and its `connect(registry_type=Fleet)` needs no
+address. Signals and the exit status are the same as with `quorum serve`.
+
+Three machines share a secret; see `quorum secret`. Their commands differ only in --bind:
+
+    python -m catalog serve fleet:Fleet --data-dir data --secret-file site.key \
+        --bootstrap-expect 3 --bind 10.0.0.2:8300 --join 10.0.0.1:8300,10.0.0.2:8300,10.0.0.3:8300
+
+The file --config can have all fields of `AgentConfig`, with tables such as [acl]. Options replace
+its settings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+import sys
+import tomllib
+from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from pkgutil import resolve_name
+from threading import Thread
+from typing import Any, Final
+
+import trio
+from attrs import asdict, fields
+
+import quorum
+from catalog._agent import Agent, LeaderWork
+from catalog._config.agent import AgentConfig, is_loopback
+from catalog._facades import adapt_argument
+from catalog._registry.base import BaseRegistry
+from catalog._standard import open_catalog
+from catalog.aio import leader_facade as asyncio_leader
+from catalog.blocking import leader_facade as thread_leader
+from catalog.errors import CatalogError, ConfigError
+from quorum.program import add_application, load_object, run_program
+from quorumkit._addresses import WILDCARDS, format_address, parse_address
+from quorumkit._bridge.user_functions import UserLoop, in_thread, is_async
+from quorumkit._collector import short_collections
+from quorumkit._nursery import background_tasks
+from quorumkit._secret import FILE_VARIABLE, VARIABLE
+from quorumkit._settings import from_table
+from quorumkit._system import switch_threads_often
+from rumor import RumorError
+
+JOIN_SECONDS: Final = 365 * 86400.0
+"""The default of `retry_join`. Machines may boot in any order, so a server does not give up."""
+
+TABLES: Final = ("acl", "autopilot", "raft", "gossip", "gossip_wan")
+"""The settings that are tables in the file."""
+
+
+@short_collections()
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command, and return its exit status."""
+    options = _parser().parse_args(arguments)
+    logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
+    try:
+        registry, config = _load_registry(options), _load_config(options)
+        opening = _open_server(config, registry, list(map(_load_work, options.on_leader)))
+        return trio.run(run_program, opening, None, options.http, options.application)
+    except (CatalogError, quorum.QuorumError, RumorError, OSError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+
+
+@asynccontextmanager
+async def _open_server(
+    config: AgentConfig, registry: BaseRegistry, on_leader: list[LeaderWork]
+) -> AsyncIterator[quorum.Server]:
+    """Run an agent, and yield its Raft server once the cluster has formed."""
+    async with (
+        open_catalog(config, registry, on_leader=on_leader) as agent,
+        background_tasks() as tasks,
+    ):
+        switch_threads_often()
+        tasks.start_soon(_stop_after_leaving, agent)
+        _tell_application(agent, config)
+        yield (await agent.node.wait_server()).raft
+
+
+async def _stop_after_leaving(agent: Agent) -> None:
+    """After an operator's `catalog leave`, stop the application and then the server."""
+    await agent.left.wait()
+    signal.raise_signal(signal.SIGTERM)
+
+
+def _tell_application(agent: Agent, config: AgentConfig) -> None:
+    """Set the variables with which `connect` reaches this agent."""
+    host, port = parse_address(config.bind)
+    address = format_address(("127.0.0.1" if host in WILDCARDS else host, port))
+    os.environ["QUORUM_SERVERS"] = address if port else agent.address
+    for variable, other, value in (
+        (VARIABLE, FILE_VARIABLE, config.secret),
+        (FILE_VARIABLE, VARIABLE, config.secret_file),
+    ):
+        if value is not None:
+            os.environ[variable] = str(value)
+            os.environ.pop(other, None)
+
+
+def _load_registry(options: Namespace) -> BaseRegistry:
+    if not isinstance(registry := load_object(options.registry), BaseRegistry):
+        raise ConfigError(
+            f"{options.registry} is not a registry: derive it from `catalog.BaseRegistry`, or run "
+            f"`quorum serve {options.registry} --data-dir {options.data_dir or 'data'}`"
+        )
+    return registry
+
+
+def _load_config(options: Namespace) -> AgentConfig:
+    """Combine the options, the file and the defaults, in that order."""
+    defaults = AgentConfig("default")
+    given = {one.name: getattr(options, one.name, None) for one in fields(AgentConfig)}
+    given["join"] = options.join and ",".join(options.join)
+    found = _read_file(options.config) | {k: v for k, v in given.items() if v is not None}
+    for name in TABLES:
+        if isinstance(found.get(name), dict):
+            usual = getattr(defaults, name)
+            kept = asdict(usual, recurse=False, filter=lambda one, _: one.name != "tuning")
+            found[name] = from_table(type(usual), kept | found[name], name, error=ConfigError)
+    host, _, port = str(found.get("bind", defaults.bind)).rpartition(":")
+    is_alone = "join" not in found and is_loopback(host.strip("[]"))
+    found = {
+        "name": f"{socket.gethostname()}-{port}",
+        "server": True,
+        "retry_join": JOIN_SECONDS,
+        "bootstrap_expect": int(is_alone),
+    } | found
+    config: AgentConfig = from_table(AgentConfig, found, "the settings", error=ConfigError)
+    if not config.server or config.data_dir is None:
+        raise ConfigError("this command runs a server: give it --data-dir, and leave `server` out")
+    if (config.data_dir / "applied").exists():
+        raise ConfigError(
+            f"{config.data_dir} has the data of `quorum serve`, which a registry cannot read: "
+            f"give this server an empty directory"
+        )
+    return config
+
+
+def _read_file(path: Path | None) -> dict[str, Any]:
+    try:
+        return {} if path is None else tomllib.loads(path.read_text(encoding="utf-8"))
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{path} cannot be read as TOML: {error}") from error
+
+
+def _load_work(target: str) -> LeaderWork:
+    """Return a function for `on_leader`. An async one runs in asyncio, any other in a thread."""
+    try:
+        work = resolve_name(target)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise ConfigError(f"{target} cannot be loaded, {error}: write module:function") from error
+
+    async def capture_loop() -> UserLoop:
+        return UserLoop()
+
+    adapted: list[LeaderWork]
+    if is_async(work):
+        loop = asyncio.new_event_loop()
+        Thread(target=loop.run_forever, name=target, daemon=True).start()
+        user_loop = asyncio.run_coroutine_threadsafe(capture_loop(), loop).result()
+        adapted = adapt_argument(asyncio_leader, [work], user_loop.adapt)
+    else:
+        adapted = adapt_argument(thread_leader, [work], in_thread)
+    return adapted[0]
+
+
+def _parser() -> ArgumentParser:
+    parser = ArgumentParser(prog="python -m catalog")
+    serving = parser.add_subparsers(dest="command", required=True).add_parser(
+        "serve",
+        help="run a server of a registry",
+        description=__doc__,
+        formatter_class=RawDescriptionHelpFormatter,
+        usage="%(prog)s MODULE:CLASS [OPTION ...] [-- COMMAND ...]",
+    )
+    add = serving.add_argument
+    add("registry", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
+    add("--data-dir", help="this server's own directory")
+    add("--name", help="unique in the cluster; by default the host name and the port")
+    add("--bind", "--listen", metavar="HOST:PORT", help="TCP and UDP; by default 127.0.0.1:8300")
+    add("--advertise", metavar="HOST:PORT", help="where others reach this server, if not at --bind")
+    add("--join", action="append", metavar="HOST:PORT,...", help="servers of the cluster")
+    add("--bootstrap-expect", type=int, metavar="N", help="the number of founders: 1, 3 or 5")
+    add("--secret-file", metavar="FILE", help="from `quorum secret`; or set QUORUM_SECRET_FILE")
+    add("--insecure", action="store_true", default=None, help="run without a secret or TLS")
+    add("--cluster", help="the cluster's name; by default `default`")
+    text = "a function that only the leader runs; may be repeated"
+    add("--on-leader", action="append", default=[], metavar="MODULE:FUNCTION", help=text)
+    add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
+    add("--config", type=Path, metavar="FILE", help="TOML, also for access control and TLS")
+    add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
+    add_application(serving)
+    return parser
