@@ -146,7 +146,9 @@ class _Program:
             if self.stopping.is_set() or not (why := health.check(server.statistics()).why):
                 break
             if polls % POLLS_PER_REPORT == 0 and why != reported:
-                text = "%(program)s starts when its server is ready, which it is not yet: %(reason)s"
+                text = (
+                    "%(program)s starts when its server is ready, which it is not yet: %(reason)s"
+                )
                 log_event(WARNING, "application_waits", text, program=self._command[0], reason=why)
                 reported = why
             await trio.sleep(READY_POLL_SECONDS)

@@ -53,7 +53,7 @@ def test_the_registry_runs_in_one_process():
 
 @pytest.mark.long
 def test_three_servers_form_a_cluster():
-    """A client writes, reads and saves a backup. SIGTERM ends a server's block."""
+    """A client writes, reads and saves a backup. SIGTERM stops a server cleanly."""
     lines = blocks(PAGE, "commands")["servers"]
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     for number, address in enumerate(addresses, 1):

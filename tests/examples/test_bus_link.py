@@ -139,6 +139,19 @@ async def test_a_cluster_outlives_its_broker(broker, mqtt_link, nursery):
 
 
 @pytest.mark.long
+async def test_the_carrier_sends_small_frames_at_once(broker, monkeypatch):
+    """Nagle's algorithm made a write four to six times as slow."""
+    monkeypatch.syspath_prepend(EXAMPLES)
+    mqtt = runpy.run_path(str(EXAMPLES / "mqtt_link.py"))["mqtt"]
+    client_type, clients = mqtt.__wrapped__.__globals__["Client"], []
+    start = client_type.loop_start
+    monkeypatch.setattr(client_type, "loop_start", lambda self: (clients.append(self), start(self)))
+
+    async with mqtt("127.0.0.1", broker.port, "ann", lambda _: None):
+        assert clients[0].socket().getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
+@pytest.mark.long
 def test_the_program_counts_through_mosquitto(broker):
     """This is the command in the guide."""
     command = [sys.executable, str(EXAMPLES / "mqtt_link.py"), "127.0.0.1", str(broker.port)]

@@ -5,17 +5,21 @@ import re
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import httpx
 import psutil
 import pytest
 
-from quorum import ConfigError, blocking, program
+from quorum import ConfigError, _application, blocking
 from quorum._cli.app import main
+from quorum.errors import MachineFailed
 from quorumkit import free_ports
 from quorumkit._secret import new_secret
 from tests.docs.test_web_applications import PATIENT, ROOT, wait_until
@@ -78,7 +82,7 @@ def start(tmp_path):
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
 
-    def start(line):
+    def start(line, **options):
         process = subprocess.Popen(
             shlex.split(line),
             cwd=tmp_path,
@@ -86,6 +90,7 @@ def start(tmp_path):
             stdout=subprocess.PIPE,
             text=True,
             start_new_session=True,
+            **options,
         )
         stack.callback(kill, stack.enter_context(process))
         return process
@@ -109,10 +114,10 @@ def get(port, path="/"):
 
 
 LAST_CALL = """
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGINT])
+signal.pthread_sigmask(signal.SIG_BLOCK, stops := [signal.SIGTERM, signal.SIGINT])
 from web import *
 print(shop.do(Shop.add))
-signal.sigwait([signal.SIGTERM])
+signal.sigwait(stops)
 time.sleep(0.5)
 print(shop.do(Shop.add))
 """
@@ -139,7 +144,7 @@ def test_process_1_collects_orphans_and_stops_cleanly(start):
     outer = start(f"{container} {SERVE} " + client(f"os.system('sleep 1 &'){LAST_CALL}"))
     assert outer.stdout.readline() == "1\n"
     (server,) = psutil.Process(outer.pid).children()
-    wait_until(lambda: len(server.children()) == 1)
+    wait_until(lambda: len(server.children()) == 2)  # the application and the signal witness
     server.terminate()
     assert result(outer) == ("2\n", 0)
 
@@ -159,13 +164,165 @@ def test_if_either_ends_so_does_the_other(start, code, status):
     assert result(start(f"{SERVE} {client(code)}")) == ("", status)
 
 
-def test_an_application_that_ignores_sigterm_is_killed(tmp_path, monkeypatch, caplog):
-    """By default uWSGI takes that signal for a reload."""
-    monkeypatch.setattr(program, "STOP_SECONDS_MAX", 0.1)
+def test_only_a_failure_of_the_server_sets_a_deadline(tmp_path, monkeypatch, caplog):
+    """A task may take hours, but it is useless without its server."""
+    monkeypatch.setattr(_application, "STOP_SECONDS_MAX", 0.1)
     monkeypatch.setattr(sys, "setswitchinterval", lambda _: None)
-    line = ["serve", "quorum.batteries:Counter", f"--data-dir={tmp_path}", "--", "sh", "-c"]
-    assert main([*line, "trap '' TERM; kill $PPID; exec sleep 999"]) == 137
-    assert "--die-on-term" in caplog.text
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "failing_shop.py").write_text(SHOP)
+    line = ["serve", "failing_shop:Shop", "--data-dir=data", "--", "sh", "-c"]
+    assert main([*line, "trap '' TERM; kill $PPID; sleep 1; exit 7"]) == 7
+
+    code = "from failing_shop import *; from quorum.blocking import connect; "
+    fail = shlex.join([sys.executable, "-c", code + "connect(timeout=2).open().do(Shop.fail)"])
+    with pytest.raises(MachineFailed):
+        main([*line, f"trap '' TERM; {fail}; exec sleep 999"])
+    assert "sh is killed" in caplog.text
+
+
+RECORDER = """
+import os, signal, sys
+reader, writer = os.pipe2(os.O_NONBLOCK)
+for name in sys.argv[1:]:
+    signal.signal(signal.Signals[name], lambda *_: None)
+signal.set_wakeup_fd(writer)  # unlike a handler, this counts two signals in quick succession
+os.set_blocking(reader, True)
+print(os.isatty(0) and input())
+while True:
+    print(signal.Signals(os.read(reader, 1)[0]).name)
+"""
+SIGNALS = ["INT", "TERM", "QUIT", "USR1", "USR2", "ALRM", "WINCH", "TTIN", "TTOU", "TSTP", "CONT"]
+KEYS = {"INT": b"\x03", "QUIT": b"\x1c", "TSTP": b"\x1a"}
+
+
+def send_signal(sender, name, process, terminal):
+    number = signal.Signals[f"SIG{name}"]
+    match sender:
+        case "kill":
+            process.send_signal(number)
+        case "killpg":
+            os.killpg(process.pid, number)
+        case "each process":  # like systemd and pm2
+            for each in (process, *psutil.Process(process.pid).children()):
+                each.send_signal(number)
+        case "keyboard":
+            os.write(terminal, KEYS[name])
+
+
+@pytest.mark.parametrize("has_terminal", [False, True], ids=["daemon", "terminal"])
+def test_each_signal_arrives_as_it_does_without_the_server(start, tmp_path, has_terminal):
+    """It is unchanged and comes once, whoever sends it. The application can read the terminal."""
+    (tmp_path / "recorder.py").write_text(RECORDER)
+    recorder = "python -u recorder.py SIGURG " + " ".join(f"SIG{name}" for name in SIGNALS)
+    table = [(sender, name) for sender in ("kill", "killpg", "each process") for name in SIGNALS]
+    table += [("keyboard", name) for name in KEYS if has_terminal]
+
+    def received(line):
+        fcntl, termios = map(pytest.importorskip, ("fcntl", "termios"))
+        terminal, device = os.openpty()
+        take_terminal = partial(fcntl.ioctl, 0, termios.TIOCSCTTY) if has_terminal else None
+        stdin = device if has_terminal else subprocess.DEVNULL
+        process = start(f"env --default-signal {line}", stdin=stdin, preexec_fn=take_terminal)
+        os.write(terminal, b"typed\n")
+        lines = {"input": [process.stdout.readline().strip()]}
+        for sender, name in table:
+            send_signal(sender, name, process, terminal)
+            lines[sender, name] = [process.stdout.readline().strip()]
+            process.send_signal(signal.SIGURG)  # a duplicate would come before this one
+            lines[sender, name] += iter(lambda: process.stdout.readline().strip(), "SIGURG")
+        os.close(terminal)
+        os.close(device)
+        return lines
+
+    alone = received(recorder)
+    assert all(alone[sender, name] == [f"SIG{name}"] for sender, name in table)
+    assert received(f"{SERVE} -- {recorder}") == alone
+
+
+def test_ctrl_z_suspends_the_whole_job(tmp_path):
+    """The shell waits for the server's process. `fg` continues both."""
+    line = [sys.executable, "-m", "quorum", "serve", "quorum.batteries:Counter", "--data-dir=data"]
+    line = ["env", "--default-signal", *line, "--", "sh", "-c", "echo; read line"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(line, cwd=tmp_path, process_group=0, **pipes) as job:
+        job.stdout.readline()
+        wait_until(lambda: len(psutil.Process(job.pid).children()) == 2)
+        os.killpg(job.pid, signal.SIGTSTP)
+        assert os.WIFSTOPPED(os.waitpid(job.pid, os.WUNTRACED)[1])
+        os.killpg(job.pid, signal.SIGCONT)
+        job.communicate(b"\n", timeout=PATIENCE)
+    assert job.returncode == 0
+
+
+def test_the_application_inherits_sockets_and_ignored_signals(start):
+    """A manager names the socket as systemd does, under `nohup`."""
+    code = "print(os.environ['LISTEN_PID'] == str(os.getpid()), signal.getsignal(1).name)\n"
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        code += f"import socket; print(socket.socket(fileno={listener.fileno()}).getsockname())"
+        manager = "nohup sh -c 'LISTEN_PID=$$ exec \"$@\"' sh"
+        service = start(f"{manager} {SERVE} {client(code)}", pass_fds=[listener.fileno()])
+        assert result(service) == (f"True SIG_IGN\n{listener.getsockname()}\n", 0)
+
+
+def test_the_application_waits_for_a_server_that_boots_later(start, tmp_path):
+    """The log says why. A log rotation does no harm meanwhile."""
+    early, late = (f"127.0.0.1:{port}" for port in free_ports(2))
+    serve = f"quorum serve shop:Shop --members a={early},b={late}"
+    code = "from web import *; print(shop.do(Shop.add))"
+    first = start(f"{serve} --name a --data-dir a {client(code)}", stderr=subprocess.PIPE)
+    waiting = next(line for line in first.stderr if "python starts when its server" in line)
+    assert "start all of them" in waiting
+    assert not psutil.Process(first.pid).children()
+    first.send_signal(signal.SIGUSR1)
+    start(f"{serve} --name b --data-dir b")
+    assert result(first) == ("1\n", 0)
+
+
+def test_an_edit_can_follow_the_kill_of_a_slow_application(start, tmp_path):
+    """The server saves its state while it waits, also the writes after the signal."""
+    service = start(f"{SERVE} {client(LAST_CALL + 'time.sleep(999)')}")
+    assert service.stdout.readline() == "1\n"
+    service.terminate()
+    assert service.stdout.readline() == "2\n"
+    written = time.time()
+    wait_until(lambda: any(p.stat().st_mtime > written for p in tmp_path.glob("data/snapshot*")))
+    time.sleep(2)  # for the journal's record of that snapshot
+    os.killpg(service.pid, signal.SIGKILL)
+    service.wait()
+
+    (tmp_path / "shop.py").write_text(SHOP.replace("+= 1", "+= 10"))
+    code = "from web import *; print(shop.do(Shop.add))"
+    assert result(start(f"{SERVE} {client(code)}")) == ("12\n", 0)
+
+
+FORKING = """
+import os, sys, time, catalog.blocking, quorum.blocking, shop
+kind, address = sys.argv[1:]
+if kind == "class":
+    opening = quorum.blocking.serve(shop.Shop(), directory="data", listen=address)
+else:
+    config = catalog.AgentConfig("s", server=True, bootstrap_expect=1, bind=address, data_dir="d")
+    opening = catalog.blocking.open_catalog(config)
+with opening as server:
+    if kind == "registry":
+        server.wait_leader()
+    if not os.fork():
+        print("forked")
+    time.sleep(999)
+"""
+
+
+@pytest.mark.parametrize("kind", ["class", "registry"])
+def test_a_forked_child_keeps_neither_the_lock_nor_the_port(start, tmp_path, kind):
+    """A process pool outlives a program that is killed."""
+    (tmp_path / "forking.py").write_text(FORKING)
+    line = f"python -u forking.py {kind} 127.0.0.1:{free_ports(1)[0]}"
+    for _ in range(2):
+        program = start(line)
+        assert program.stdout.readline() == "forked\n"
+        program.kill()
+        program.wait()
 
 
 @pytest.mark.parametrize("protection", ["secret", "secret_file", "tls"])

@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 from collections import Counter
+from contextlib import suppress
+from itertools import product
 from pathlib import Path
 from random import Random
+from zlib import crc32
 
 import cbor2
 import pytest
@@ -405,6 +408,84 @@ def test_a_large_commit_that_was_shown_survives_a_crash(tmp_path):
         write_in_parts(machine, b"1", 6, parts=[5])
     copy(restarted := opened(tmp_path))
     assert (content(restarted.view()), restarted.state.queue) == ([b"1"] * 6, ["ann"])
+
+
+# File-level copies.
+
+
+def copy_at_each_moment(top: Path) -> list[Path]:
+    """Copy a directory before and after the checkpoints of two commits to different pages."""
+    machine, copies = opened(top / "live"), []
+    write(machine, b"", b"0", {0: b"a", 1: b"b", 2: b"c"})
+    for text, page in ((b"1", 0), (b"2", 1)):
+        write(machine, machine.state.id, text, {page: text})
+        for step in (lambda: machine.sync(next(INDEXES)), lambda: copy(machine)):
+            step()
+            copies.append(shutil.copytree(top / "live", top / f"moment-{len(copies)}"))
+    return copies
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_a_mix_of_files_from_different_moments_is_consistent_or_refused(tmp_path):
+    """It is accepted whenever the database file and the frames have the checkpoint's pages."""
+    moments, accepted = copy_at_each_moment(tmp_path), set()
+    states = {b"1": [b"1", b"b", b"c"], b"2": [b"1", b"2", b"c"]}
+    for mix in product(range(len(moments)), repeat=3):
+        checkpoint_at, pages_at, checksums_at = mix
+        folder = shutil.copytree(moments[checkpoint_at], tmp_path / str(mix))
+        shutil.copy(moments[pages_at] / "database", folder)
+        shutil.copy(moments[checksums_at] / "database.checksums", folder)
+        with suppress(StorageError):
+            machine = opened(folder)
+            assert content(machine.view()) == states[machine.state.id]
+            accepted.add(mix)
+    intact = {0: (0, 1, 2, 3), 1: (1, 2), 2: (1, 2, 3), 3: (3,)}
+    assert accepted == {(at, *rest) for at in intact for rest in product(intact[at], range(4))}
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_older_files_that_are_put_back_in_place_are_refused(tmp_path):
+    """Each page matches its own checksum."""
+    moments = copy_at_each_moment(tmp_path)
+    for name in ("database", "database.checksums"):
+        shutil.copy(moments[1] / name, tmp_path / "live")
+    with pytest.raises(StorageError, match="was copied while its server ran"):
+        opened(tmp_path / "live")
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_a_copy_needs_no_frames_that_have_reached_its_database_file(tmp_path):
+    """The server removed them after the tool had read `checkpoint`."""
+    *_, before, after = copy_at_each_moment(tmp_path)
+    shutil.copy(before / "checkpoint", after)
+    assert content(opened(after).view()) == [b"1", b"2", b"c"]
+
+
+def test_checkpoints_are_exchanged_with_0_6(tmp_path):
+    """That release decodes only the first value in the file, and writes no other."""
+    write(machine := opened(tmp_path), b"", b"1", {0: b"a"})
+    checkpoint(machine)
+    fields = cbor2.loads((tmp_path / "checkpoint").read_bytes()[len(checkpoints.MAGIC) : -4])
+    assert fields[2:] == ["database", [], None]
+
+    data = checkpoints.MAGIC + cbor2.dumps(fields)
+    (tmp_path / "checkpoint").write_bytes(data + crc32(data).to_bytes(4, "little"))
+    assert content(opened(tmp_path).view()) == [b"a", b"", b""]
+
+
+@pytest.mark.usefixtures("by_hand")
+def test_a_restart_accepts_a_page_that_was_repaired_after_its_checkpoint(tmp_path):
+    """The checkpoint had recorded the damaged checksum."""
+    machine, right = opened(tmp_path), b"a".ljust(PAGE, b"\0")
+    write(machine, b"", b"1", {0: right})
+    machine.sync(next(INDEXES))
+    copy(machine)
+    with (tmp_path / "database.checksums").open("r+b") as file:
+        file.write(b"rot")
+    apply(machine, Step.WANT, [0])
+    machine.sync(next(INDEXES))
+    apply(machine, Step.REPAIR, [(0, b"1", right)])
+    assert content(opened(tmp_path).view()) == [b"a", b"", b""]
 
 
 # Damage.

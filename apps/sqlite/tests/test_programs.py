@@ -116,6 +116,19 @@ def test_a_server_has_one_owner_who_learns_of_its_death(tmp_path):
             first.close()
 
 
+def test_the_death_of_a_server_is_reported_although_the_application_collects_it(tmp_path, caplog):
+    """That is what gunicorn does with all its children, so the exit status is lost."""
+    others = set(psutil.Process().children())
+    with ExitStack() as block:
+        block.enter_context(quorum_sqlite.serve(directory=tmp_path))
+        (server,) = set(psutil.Process().children()) - others
+        server.kill()
+        server.wait()
+        wait_until(lambda: "The database server has exited" in caplog.text)
+        with pytest.raises(ChildProcessError, match="it was killed or has crashed; see"):
+            block.close()
+
+
 FORKS = """
 import os, sqlite3, sys, time, psutil, quorum_sqlite
 with quorum_sqlite.serve(directory="data"):
@@ -142,16 +155,22 @@ def test_forks_and_signals_neither_end_the_server_nor_keep_it(tmp_path):
 
 
 def test_an_unedited_application_starts_and_ends_with_its_server(tmp_path):
-    """The first start was before `quorum init`, and has found no cluster."""
+    """The first start was before `quorum init`, and has waited for a cluster."""
     listen = address()
     options = ["--data-dir=data", "--database=shop.db", f"--listen={listen}", f"--join={listen}"]
 
+    line = [sys.executable, "-m", "quorum_sqlite", "serve", *options, "--", sys.executable]
+
     def serve(code):
-        line = [sys.executable, "-m", "quorum_sqlite", "serve", *options, "--", sys.executable]
         return subprocess.call([*line, "-c", code], cwd=tmp_path, timeout=PATIENCE)
 
-    assert serve("raise SystemExit(3)") == 3
+    with subprocess.Popen(line, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as early:
+        assert any("starts when its server is ready" in said for said in early.stderr)
+        early.terminate()
+        early.communicate(timeout=PATIENCE)
+    assert early.returncode == 0
     assert quorum_command(["init", str(tmp_path / "data")]) == 0
+    assert serve("raise SystemExit(3)") == 3
     code = "import sqlite3; sqlite3.connect('shop.db', timeout=60).execute('CREATE TABLE t (x)')\n"
     assert serve(code + "from quorum.blocking import connect; connect().open().status()") == 0
 

@@ -14,6 +14,8 @@ the change, and no index is used twice.
     4. Never start the other servers on their old disks again. The new cluster refuses them, but a
        majority of them would go on as the old one.
 
+It also rescues a file-level copy of a running server, if the data in that copy is intact.
+
 Without --yes nothing is changed. With it the files are copied first, by default into the folder
 DIRECTORY/before-recovery-1, so the directory may be a mount point.
 
@@ -29,7 +31,7 @@ from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from quorum._cli.options import journal_directory
 from quorum._core.effects import Persist
@@ -37,7 +39,7 @@ from quorum._core.events import Recovered
 from quorum._core.log import Log
 from quorum._core.messages import Index, Members
 from quorum._trio.recovery import begin_recovery
-from quorum.errors import QuorumError, StorageError
+from quorum.errors import CorruptJournal, QuorumError, StorageError
 from quorum.storage._disk import Disk, RealDisk
 from quorum.storage._journal_files import (
     JournalFiles,
@@ -75,7 +77,11 @@ def examine(
     try:
         owner = _owner(directory, disk)
         layout = Layout(directory, owner.node, owner.cluster)
-        found = JournalFiles(layout, Outline(), disk).check()
+        try:
+            found = JournalFiles(layout, Outline(), disk).check()
+        except CorruptJournal:
+            layout = evolve(layout, accepts_copy=True)
+            found = JournalFiles(layout, Outline(), disk).check()
     finally:
         lock.close()
     return Plan(layout, found, begin_recovery(found, owner.node, members, first_index))
@@ -103,6 +109,9 @@ def describe(plan: Plan) -> Iterator[str]:
     yield "  whatever replaced entries of this log in a later term. That cannot be seen from here."
     yield "  If another survivor's last entry has a higher term, or the same and a higher index,"
     yield "  recover that one instead."
+    if plan.layout.accepts_copy:
+        yield f"Also lost: whatever this server had after entry {last}. Its journal breaks off"
+        yield "  there, because it was copied while the server ran, or is damaged."
     yield f"Never start again on their old disks: {', '.join(others) or 'nobody else'}."
 
 

@@ -142,7 +142,7 @@ async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, found: R
         WARNING,
         "log_discarded",
         "%(server)s recovers its state as of entry %(index)d, and discards its log, which ends at "
-        "entry %(last)d but does not continue that state. Any writes after entry %(index)d are lost",
+        "entry %(last)d but does not continue that state. Writes after entry %(index)d are lost",
         server=id,
         index=index,
         last=entries.last - 1,

@@ -106,6 +106,8 @@ class Layout:
     sync: bool = True
     segment_bytes: int = SEGMENT_BYTES
     fill_bytes: int = FILL_BYTES
+    accepts_copy: bool = False
+    """Drop the damaged end of a journal that was copied while it grew; only for a recovery."""
 
 
 def segment_name(number: int) -> str:
@@ -342,7 +344,13 @@ class JournalFiles:
         disk, layout = self._disk, self._layout
         segments = read_segments(disk, layout.directory)
         place = str(layout.directory)
-        recovery = recover(segments, node=layout.node, cluster=layout.cluster, directory=place)
+        recovery = recover(
+            segments,
+            node=layout.node,
+            cluster=layout.cluster,
+            directory=place,
+            accepts_copy=layout.accepts_copy,
+        )
         names = disk.names(layout.directory)
         if not recovery.segments:
             _check_new(names)

@@ -139,6 +139,13 @@ def judge_tail(data: bytes, start: int, chain_end: ChainEnd) -> Tail:
     return Tail.TORN if _is_torn(data, start, stop) else Tail.DAMAGED
 
 
+def is_unfinished(data: bytes, start: int) -> bool:
+    """Return whether the record at `start` was read before it was written, whatever follows it."""
+    numbers = _read_header(data, start)
+    stop = start + (HEADER_SIZE if numbers is None else numbers[0] + FRAME_SIZE)
+    return _is_torn(data, start, stop)
+
+
 def _read_header(data: bytes, start: int) -> tuple[int, int, int, int] | None:
     """Return the numbers in the header at `start`, or None if it is not correct."""
     check_at = start + _NUMBERS.size

@@ -17,7 +17,14 @@ from quorum._core.effects import Persist
 from quorum._core.messages import Index, Members, NodeId
 from quorum.errors import CorruptJournal, UnsupportedFormat, WrongDirectory, how_to_rejoin
 from quorum.storage._record_bodies import VERSION, Body, Opening, format_version, unpack_body
-from quorum.storage._record_format import ChainEnd, Record, Tail, judge_tail, read_record
+from quorum.storage._record_format import (
+    ChainEnd,
+    Record,
+    Tail,
+    is_unfinished,
+    judge_tail,
+    read_record,
+)
 from quorum.storage._replay import Replay
 from quorumkit._versions import check_format
 
@@ -71,24 +78,40 @@ class Recovery:
     records: int = 0
     dropped: int = 0
     """Bytes of a torn write at the end. It was never acknowledged and is not part of the state."""
+    may_be_copy: bool = False
+    """True if the only damage is that of a copy which read the last segment while it grew."""
 
 
 def recover(
-    segments: Iterable[Segment], *, node: NodeId, cluster: str, directory: str = "DIRECTORY"
+    segments: Iterable[Segment],
+    *,
+    node: NodeId,
+    cluster: str,
+    directory: str = "DIRECTORY",
+    accepts_copy: bool = False,
 ) -> Recovery:
     """Read a journal from its first existing segment to its last one.
 
     `directory` appears in the text of errors. Raise `WrongDirectory` if the journal belongs to
     another server, `UnsupportedFormat` if to another release, and `CorruptJournal` if it is
-    damaged.
+    damaged. With `accepts_copy`, keep the intact part of a journal that was copied as it grew.
     """
     recovery = Recovery(Replay())
     try:
         _recover(recovery, segments, node=node, cluster=cluster)
     except CorruptJournal as error:
+        if recovery.may_be_copy and accepts_copy:
+            return recovery
         intact = recovery.replay.outline.last if recovery.segments else None
         damage = error.file, error.offset, error.what
-        raise corrupt(*damage, intact=intact, directory=directory) from error.__cause__
+        refusal = corrupt(*damage, intact=intact, directory=directory)
+        if recovery.may_be_copy:
+            rescue = (
+                f"If this is a file-level copy of a running server, and the best one that is left, "
+                f"make it a new cluster with `quorum recover {directory} --members {node} --yes`"
+            )
+            refusal.args = (f"{refusal}. {rescue}",)
+        raise refusal from error.__cause__
     return recovery
 
 
@@ -210,10 +233,12 @@ def _check_tail(final: Segment, recovery: Recovery) -> None:
     """Check the bytes after the last record of the last segment."""
     stop = recovery.segments[-1].size
     if len(final.data) < recovery.file_size:
+        recovery.may_be_copy = True
         what = f"it had {recovery.file_size} bytes or more; it was cut, or a later file is missing"
         raise corrupt(final.name, len(final.data), what)
     tail = judge_tail(final.data, stop, recovery.chain_end)
     if tail is Tail.DAMAGED:
+        recovery.may_be_copy = is_unfinished(final.data, stop)
         raise corrupt(final.name, stop, tail.value)
     if tail is Tail.TORN:
         recovery.dropped = len(final.data.rstrip(b"\0")) - stop

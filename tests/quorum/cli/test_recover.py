@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,11 @@ from quorum._cli.app import main
 from quorum._core.effects import Trim
 from quorum._core.messages import Entries, Kind, Members, SnapshotMark
 from quorum._trio.recovery import TERM_LEAP
+from quorum.errors import CorruptJournal
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import JournalFiles, Layout
+from quorum.storage._record_format import ChainEnd
+from quorum.storage._recovery import chained_records
 from quorum.storage._replay import Outline
 from quorum.storage._snapshot_file import snapshot_name
 from quorum.testing._storages import entries, write
@@ -189,6 +193,34 @@ def test_damage_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) 
     assert main(["recover", str(directory), "--members", "n1", "--yes"]) == 1
     assert "is damaged" in capsys.readouterr().err
     assert before == content(directory)
+
+
+@pytest.mark.parametrize("flaw", ["cut", "overtaken", "flipped bit"])
+def test_a_journal_that_was_copied_while_it_grew_is_rescued(
+    directory: Path, flaw: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A tool stops at the size that it first saw, and may read zeros before later records."""
+    path = directory / "journal-0000000001"
+    data = bytearray(path.read_bytes())
+    *_, lost, last = chained_records(bytes(data), 0, ChainEnd())
+    match flaw:
+        case "cut":
+            del data[last.stop - 1 :]
+        case "overtaken":
+            data[lost.start : lost.stop] = bytes(lost.stop - lost.start)
+        case "flipped bit":
+            data[lost.stop - 2] ^= 1
+    path.write_bytes(data)
+    is_intact = flaw != "flipped bit"
+    with pytest.raises(CorruptJournal) as refused:
+        open_files(directory).load()
+    assert (f"`quorum recover {directory} --members n1 --yes`" in str(refused.value)) == is_intact
+
+    assert main(["recover", str(directory), "--members", "n1", "--yes"]) == (0 if is_intact else 1)
+    assert ("Its journal breaks off" in capsys.readouterr().out) == is_intact
+    if is_intact:
+        with closing(open_files(directory)) as files:
+            files.load()
 
 
 def test_a_directory_without_a_journal_is_refused(

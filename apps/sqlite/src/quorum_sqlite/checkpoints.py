@@ -28,7 +28,6 @@ import cbor2
 from attrs import evolve, frozen
 
 from quorum.errors import StorageError
-from quorum.lowlevel import how_to_rejoin
 from quorum_sqlite.frames import DAMAGED, FrameFile, Frames, Saved
 from quorum_sqlite.pages import PageFile, packed_checksum
 from quorum_sqlite.protocol import PAGE, PAGES_MAX
@@ -117,7 +116,11 @@ class Checkpoints:
         try:
             index, state, file, staged = self._read()
         except ValueError as error:
-            raise StorageError(f"{error}. {how_to_rejoin(self._directory.parent)}") from None
+            raise StorageError(
+                f"{error}, and no command can repair that. If the other servers are a healthy "
+                f"majority, move everything out of {self._directory.parent}, and start this server "
+                f"again. Otherwise recover another server or copy, or use `quorum backup restore`"
+            ) from None
         # The machine changes the lists in its state, and the thread saves this one again.
         self._saved = _checkpoint_of(index, deepcopy(state), file, staged)
         needed = {staged.file.name, *(each.file.name for each in file.changes.closed)}
@@ -139,12 +142,13 @@ class Checkpoints:
         stream = BytesIO(data[len(MAGIC) : -4])
         index, state, name, closed, staged = cbor2.load(stream)
         rest = stream.read()  # a checkpoint of 0.6 has no fingerprint
+        problem = f"{self._directory / name} is damaged, or was copied while its server ran"
         # In a copy, the oldest frames may have reached the database file. The check proves that.
-        while rest and closed and not (self._directory / closed[0][0]).exists():
-            del closed[0]
+        while rest and closed and not (path := self._directory / closed[0][0]).exists():
+            problem, closed = f"{path} is missing or damaged", closed[1:]
         file = PageFile(self._directory / name, tuple(map(self._load_frames, closed)))
-        if rest:
-            _check_pages(file, state["count"], _Fingerprint(*cbor2.loads(rest)))
+        if rest and not _verify(file, state["count"], _Fingerprint(*cbor2.loads(rest))):
+            raise ValueError(problem)
         return index, state, file, self._load_frames(staged)
 
     def _load_frames(self, saved: Saved | None) -> Frames:
@@ -247,23 +251,21 @@ class Checkpoints:
             yield from pages.items()
 
 
-def _check_pages(file: PageFile, count: int, expected: _Fingerprint) -> None:
-    """Raise `StorageError` unless the file and its frames have the pages of their checkpoint.
+def _verify(file: PageFile, count: int, expected: _Fingerprint) -> bool:
+    """Return whether the file and its frames have the pages of their checkpoint.
 
     An ordinary start reads only the checksums, and damaged pages are repaired when they are found.
+    Otherwise all pages are read. If only their stored checksums are wrong, those are rewritten.
     """
     closed, is_copy = file.changes.closed, file.path.stat().st_ino != expected.inode
-    if not is_copy and file.fingerprint(closed, count) == expected.pages:
-        return
+    has_right_checksums = file.fingerprint(closed, count) == expected.pages
+    if has_right_checksums and not is_copy:
+        return True
     if file.fingerprint(closed, count, reads_pages=True) != expected.pages:
-        raise StorageError(
-            f"{file.path} does not have the pages of its checkpoint: it is damaged, or was copied "
-            f"while its server ran. No command can repair these files. If the other servers are a "
-            f"healthy majority, move everything out of {file.path.parent.parent}, and start this "
-            f"server again. Otherwise use another copy, or `quorum backup restore`"
-        )
-    if file.fingerprint(closed, count) != expected.pages:
+        return False
+    if not has_right_checksums:
         file.rewrite_checksums()
+    return True
 
 
 def _read_checkpoint_of_0_5(

@@ -1,0 +1,129 @@
+"""`python -m catalog serve`. The tutorial's test runs three of these servers."""
+
+import subprocess
+import sys
+from dataclasses import dataclass, field
+
+import pytest
+
+import catalog
+from catalog.blocking import open_catalog
+from quorum import blocking
+from quorum.batteries import Table
+from quorumkit import free_ports
+from quorumkit._secret import new_secret
+from tests.quorum import test_program
+from tests.quorum.test_program import client, result
+
+start = test_program.start
+needs_signals = pytest.mark.skipif(sys.platform != "linux", reason="signals")
+
+SERVE = "python -m catalog serve fleet:Fleet --data-dir data"
+FLEET = """
+import asyncio
+from attrs import Factory, define
+from catalog import BaseRegistry
+from quorum import command
+from quorum.batteries import Table
+
+@define
+class Fleet(BaseRegistry):
+    rows: Table[str, int] = Factory(Table)
+    @command
+    def add(self, name: str) -> None:
+        self.rows.put(name, 1)
+    def names(self) -> list[str]:
+        return list(self.rows.scan())
+
+async def in_asyncio(leader):
+    await asyncio.sleep(0)
+    await leader.do(Fleet.add, "asyncio")
+
+def in_thread(leader):
+    leader.do(Fleet.add, "thread")
+"""
+APPLICATION = """
+import catalog.blocking
+from fleet import Fleet
+os.chdir("/")
+with catalog.blocking.connect(registry_type=Fleet, token="boss", hold=60) as fleet:
+    print(next(names for names in fleet.watch(Fleet.names) if len(names) == 2))
+    try:
+        fleet.with_token("").read(Fleet.names)
+    except catalog.PermissionDenied:
+        print("denied")
+"""
+SETTINGS = """
+secret_file = "key"
+[acl]
+enabled = true
+default_policy = "deny"
+initial_management = "boss"
+[raft]
+election_timeout = 1.0
+"""
+
+
+@pytest.fixture
+def serve(start, tmp_path):
+    (tmp_path / "fleet.py").write_text(FLEET)
+    return lambda line, **options: start(f"{SERVE} --bind 127.0.0.1:0 {line}", **options)
+
+
+@pytest.mark.long
+@needs_signals
+def test_a_registry_runs_with_its_application_settings_and_leader_work(serve, tmp_path):
+    """The application finds the server and the secret by itself. The stop is clean."""
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_text(new_secret())
+    (tmp_path / "fleet.toml").write_text(SETTINGS)
+    line = "--config fleet.toml --on-leader fleet:in_asyncio --on-leader fleet:in_thread"
+    assert result(serve(f"{line} {client(APPLICATION)}")) == ("['asyncio', 'thread']\ndenied\n", 0)
+    assert list(tmp_path.glob("data/raft/snapshot-*"))
+
+
+@pytest.mark.long
+@needs_signals
+def test_a_signal_stops_a_server_that_waits_for_the_others(serve):
+    """Its application never starts."""
+    line = f"--bootstrap-expect 3 --join 127.0.0.1:{free_ports(1)[0]} -- echo started"
+    server = serve(line, stderr=subprocess.PIPE)
+    assert any("no agent answers yet" in said for said in server.stderr)
+    server.terminate()
+    assert result(server) == ("", 0)
+
+
+@pytest.mark.long
+@needs_signals
+def test_the_program_ends_when_its_server_leaves(serve):
+    """An operator has run `catalog leave`."""
+    code = "from catalog import blocking, operator\n"
+    code += "with blocking.connect() as agent: agent.call(operator.AgentControl.leave)\n"
+    assert result(serve(client(code + "time.sleep(999)"))) == ("", 0)
+
+
+@pytest.mark.long
+@needs_signals
+def test_a_registry_that_quorum_has_served_keeps_its_command(start, tmp_path, capfd):
+    """Release 0.6 allowed that. The new command does not hide the data behind an empty registry."""
+    with blocking.serve(catalog.Registry(), directory=tmp_path / "data"):
+        pass
+    assert result(start("quorum serve catalog:Registry --data-dir data -- true")) == ("", 0)
+    assert "see `python -m catalog serve --help`" in capfd.readouterr().err
+    assert result(start("python -m catalog serve catalog:Registry --data-dir data")) == ("", 1)
+    assert "has the data of `quorum serve`" in capfd.readouterr().err
+
+
+def test_a_registry_that_is_a_dataclass_is_told_to_use_attrs():
+    """Its constructor would leave out the fields of `BaseRegistry`."""
+
+    @dataclass
+    class Fleet(catalog.BaseRegistry):
+        rows: Table[str, int] = field(default_factory=Table)
+
+    opening = open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0"), Fleet())
+    with (
+        pytest.raises(catalog.ConfigError, match=r"replace `@dataclass` by `@attrs\.define`"),
+        opening,
+    ):
+        pytest.fail("the agent has started")
