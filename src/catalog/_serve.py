@@ -14,7 +14,7 @@ Three machines share a secret; see `quorum secret`. Their commands differ only i
         --bootstrap-expect 3 --bind 10.0.0.2:8300 --join 10.0.0.1:8300,10.0.0.2:8300,10.0.0.3:8300
 
 The file --config can have all fields of `AgentConfig`, with tables such as [acl]. Options replace
-its settings.
+its settings. --http answers once the server has founded or joined its cluster.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from pkgutil import resolve_name
 from threading import Thread
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 from attrs import asdict, fields
@@ -168,7 +168,6 @@ def _load_work(target: str) -> LeaderWork:
     async def capture_loop() -> UserLoop:
         return UserLoop()
 
-    adapted: list[LeaderWork]
     if is_async(work):
         loop = asyncio.new_event_loop()
         Thread(target=loop.run_forever, name=target, daemon=True).start()
@@ -176,7 +175,7 @@ def _load_work(target: str) -> LeaderWork:
         adapted = adapt_argument(asyncio_leader, [work], user_loop.adapt)
     else:
         adapted = adapt_argument(thread_leader, [work], in_thread)
-    return adapted[0]
+    return cast("LeaderWork", adapted[0])
 
 
 def _parser() -> ArgumentParser:

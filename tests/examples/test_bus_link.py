@@ -145,8 +145,12 @@ async def test_the_carrier_sends_small_frames_at_once(broker, monkeypatch):
     mqtt = runpy.run_path(str(EXAMPLES / "mqtt_link.py"))["mqtt"]
     client_type, clients = mqtt.__wrapped__.__globals__["Client"], []
     start = client_type.loop_start
-    monkeypatch.setattr(client_type, "loop_start", lambda self: (clients.append(self), start(self)))
 
+    def note_and_start(client):
+        clients.append(client)
+        start(client)
+
+    monkeypatch.setattr(client_type, "loop_start", note_and_start)
     async with mqtt("127.0.0.1", broker.port, "ann", lambda _: None):
         assert clients[0].socket().getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 

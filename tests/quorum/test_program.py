@@ -225,7 +225,7 @@ def test_each_signal_arrives_as_it_does_without_the_server(start, tmp_path, has_
         stdin = device if has_terminal else subprocess.DEVNULL
         process = start(f"env --default-signal {line}", stdin=stdin, preexec_fn=take_terminal)
         os.write(terminal, b"typed\n")
-        lines = {"input": [process.stdout.readline().strip()]}
+        lines = {("keyboard", "text"): [process.stdout.readline().strip()]}
         for sender, name in table:
             send_signal(sender, name, process, terminal)
             lines[sender, name] = [process.stdout.readline().strip()]
@@ -244,8 +244,8 @@ def test_ctrl_z_suspends_the_whole_job(tmp_path):
     """The shell waits for the server's process. `fg` continues both."""
     line = [sys.executable, "-m", "quorum", "serve", "quorum.batteries:Counter", "--data-dir=data"]
     line = ["env", "--default-signal", *line, "--", "sh", "-c", "echo; read line"]
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen(line, cwd=tmp_path, process_group=0, **pipes) as job:
+    pipe = subprocess.PIPE
+    with subprocess.Popen(line, cwd=tmp_path, process_group=0, stdin=pipe, stdout=pipe) as job:
         job.stdout.readline()
         wait_until(lambda: len(psutil.Process(job.pid).children()) == 2)
         os.killpg(job.pid, signal.SIGTSTP)

@@ -444,6 +444,14 @@ def test_a_mix_of_files_from_different_moments_is_consistent_or_refused(tmp_path
 
 
 @pytest.mark.usefixtures("by_hand")
+def test_a_missing_check_of_the_fingerprint_is_detected(tmp_path, monkeypatch):
+    """So the test above can fail."""
+    monkeypatch.setattr(checkpoints, "_verify", lambda *_: True)
+    with pytest.raises(AssertionError):
+        test_a_mix_of_files_from_different_moments_is_consistent_or_refused(tmp_path)
+
+
+@pytest.mark.usefixtures("by_hand")
 def test_older_files_that_are_put_back_in_place_are_refused(tmp_path):
     """Each page matches its own checksum."""
     moments = copy_at_each_moment(tmp_path)

@@ -26,7 +26,7 @@ def count_orders(directory) -> int:
         closing(sqlite3.connect(directory, timeout=PATIENCE)) as db,
     ):
         assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
-        return db.execute("SELECT count(*) FROM orders").fetchone()[0]
+        return int(db.execute("SELECT count(*) FROM orders").fetchone()[0])
 
 
 @pytest.fixture(scope="module")

@@ -104,15 +104,17 @@ def recover(
             return recovery
         intact = recovery.replay.outline.last if recovery.segments else None
         damage = error.file, error.offset, error.what
-        refusal = corrupt(*damage, intact=intact, directory=directory)
-        if recovery.may_be_copy:
-            rescue = (
-                f"If this is a file-level copy of a running server, and the best one that is left, "
-                f"make it a new cluster with `quorum recover {directory} --members {node} --yes`"
-            )
-            refusal.args = (f"{refusal}. {rescue}",)
+        advice = _how_to_rescue_copy(directory, node) if recovery.may_be_copy else ""
+        refusal = corrupt(*damage, intact=intact, directory=directory, advice=advice)
         raise refusal from error.__cause__
     return recovery
+
+
+def _how_to_rescue_copy(directory: str, node: NodeId) -> str:
+    return (
+        f"If this is a file-level copy of a running server, and the best one that is left, make "
+        f"it a new cluster with `quorum recover {directory} --members {node} --yes`"
+    )
 
 
 def _recover(
@@ -148,7 +150,13 @@ def chained_records(data: bytes, start: int, chain_end: ChainEnd) -> Iterator[Re
 
 
 def corrupt(
-    name: str, offset: int, what: str, *, intact: Index | None = None, directory: str = "DIRECTORY"
+    name: str,
+    offset: int,
+    what: str,
+    *,
+    intact: Index | None = None,
+    directory: str = "DIRECTORY",
+    advice: str = "",
 ) -> CorruptJournal:
     """Return the error for damage at this place; its text says what is lost and what to do."""
     lost = (
@@ -156,9 +164,8 @@ def corrupt(
         if intact is None
         else f"Entries up to {intact} can be read; later entries and votes are lost on this server"
     )
-    error = CorruptJournal(
-        f"{name} is damaged at byte {offset}: {what}. {lost}. {how_to_rejoin(directory)}"
-    )
+    steps = ". ".join(filter(None, (how_to_rejoin(directory), advice)))
+    error = CorruptJournal(f"{name} is damaged at byte {offset}: {what}. {lost}. {steps}")
     error.file, error.offset, error.what, error.intact = name, offset, what, intact
     return error
 

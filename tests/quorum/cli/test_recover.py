@@ -200,6 +200,10 @@ def test_a_journal_that_was_copied_while_it_grew_is_rescued(
     directory: Path, flaw: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A tool stops at the size that it first saw, and may read zeros before later records."""
+    with closing(open_files(directory)) as files:
+        files.load()
+        for index in (5, 6):
+            files.persist([write(entries(index, 2), term=3, vote="n2")])
     path = directory / "journal-0000000001"
     data = bytearray(path.read_bytes())
     *_, lost, last = chained_records(bytes(data), 0, ChainEnd())
