@@ -124,8 +124,10 @@ class RemoteAgent:
         def addresses() -> list[str]:
             return [format_address(one) for one in self._anyone()]
 
-        kind = self.servers.registry_type
-        return open_client(addresses, open_stream, kind, self._hold, self.random)
+        kind, hold = self.servers.registry_type, self._hold
+        return open_client(
+            addresses, open_stream, kind, hold, self.random, is_distant=bool(datacenter)
+        )
 
     async def _diagnose(self, datacenter: str) -> None:
         call = call_of(HomeRoute.diagnose, (), {}, "", datacenter)

@@ -264,7 +264,7 @@ class RunningNode:
                 raise NoPath(LEARNED_ADDRESS)
             return await self.wan.open_stream(datacenter)
 
-        return open_client(lambda: [TUNNEL], open_stream, kind, hold, self.random)
+        return open_client(lambda: [TUNNEL], open_stream, kind, hold, self.random, is_distant=True)
 
     async def _diagnose_at(self, datacenter: str) -> None:
         await self.wan.ask(call_of(HomeRoute.diagnose, (), {}, "", datacenter))

@@ -145,8 +145,14 @@ async def open_client(
     registry_type: type,
     hold: float,
     random: Random,
+    *,
+    is_distant: bool = False,
 ) -> AsyncIterator[quorum.Client[Any]]:
-    """Open a client whose streams have passed the handshake of an agent's port."""
+    """Open a client whose streams have passed the handshake of an agent's port.
+
+    Another data centre (`is_distant`) is identified by its name, not by its cluster ID, so it
+    stays reachable after it was rebuilt.
+    """
 
     async def open_or_fail(address: str) -> trio.abc.Stream:
         try:
@@ -154,8 +160,12 @@ async def open_client(
         except CatalogError as error:  # after any other class, its watches might give up
             raise ConnectionError(reason_of(error)) from error
 
-    own_random = Random(random.getrandbits(64))
     async with quorum.connect(
-        addresses, registry_type, timeout=hold, open_stream=open_or_fail, random=own_random
+        addresses,
+        registry_type,
+        timeout=hold,
+        pin_cluster=not is_distant,
+        open_stream=open_or_fail,
+        random=Random(random.getrandbits(64)),
     ) as client:
         yield client

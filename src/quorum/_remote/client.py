@@ -118,6 +118,7 @@ class OpenClient:
             self.state_type,
             tls=self.tls,
             timeout=self.timeout,
+            pin_cluster=self.cluster.is_pinned,
             open_stream=self.open_stream,
         )
 
@@ -482,6 +483,7 @@ async def connect(
     secret_file: str | FilePath | None = None,
     tls: BaseTls | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
+    pin_cluster: bool = True,
     open_stream: OpenStream | None = None,
     random: Random | None = None,
 ) -> AsyncIterator[Client[S]]:
@@ -504,6 +506,9 @@ async def connect(
         tls: a `Tls`, if the servers have certificate files instead. The certificate must name a
             member, or one of the servers' `Tls.clients`.
         timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
+        pin_cluster: by default the client refuses the servers of any cluster but the first one it
+            reached, because addresses get reused. With `False` it also follows a cluster that was
+            rebuilt from scratch, and reports that like a recovery, with `ClusterRecovered`.
         open_stream: replaces TCP with a transport of your own (`quorum.net.CarriesClients`). This
             function of trio gets a server's `host:port`, and returns a `trio.abc.Stream` or raises
             `OSError`. Such a transport does its own encryption, and uses no secret or `tls`.
@@ -524,7 +529,7 @@ async def connect(
     servers = servers if callable(servers) else list(address_list(servers))
     if open_stream is None:
         tls = choose_tls(tls, secret, secret_file)
-    cluster = KnownCluster(servers)
+    cluster = KnownCluster(servers, is_pinned=pin_cluster)
     shared = OpenClient(servers, state_type, tls, timeout, open_stream, cluster, random)
     async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
         shared.claims = Claims(shared.driver.nursery, timeout)

@@ -186,6 +186,34 @@ async def test_a_data_centre_that_is_down_still_exists_after_a_restart(agents):
 
 
 @pytest.mark.long
+async def test_a_data_centre_is_reached_again_after_it_was_rebuilt(agents, pair):
+    """It has a new cluster ID. The first call succeeds, and a watch needs no call to resume."""
+    one, two = pair
+    agent = await agents.start("c1", datacenter="a", join=[one.address])
+    async with connect(agent.address) as program, connect(agent.address) as watcher:
+        callers = [catalog.at("b") for catalog in (one, agent, program)]
+        for there in callers:
+            await there.put("colour", b"red")
+        watch = watcher.at("b").watch(Keys.get, "colour")
+        assert b"red" == (await anext(watch)).value.value
+
+        addresses = {"bind": two.address, "bind_wan": two.address_wan}
+        await agents.crash("s2")
+        rebuilt = await agents.start(
+            "s2", server=True, bootstrap_expect=1, **settings("b", one, **addresses)
+        )
+        with trio.fail_after(40):
+            await rebuilt.wait_leader()
+            await rebuilt.put("colour", b"green")
+            async for reply in watch:
+                if reply.value and reply.value.value == b"green":
+                    break
+        for there in callers:
+            assert b"green" == (await there.get("colour")).value
+            assert await there.put("shape", b"round")
+
+
+@pytest.mark.long
 async def test_a_subscription_goes_on_after_the_other_data_centre_was_down(agents, pair, crash):
     """It answers meanwhile, says how old that is, and misses nothing."""
     one, two = pair

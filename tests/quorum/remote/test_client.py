@@ -342,6 +342,21 @@ async def test_a_client_stays_with_its_cluster(servers):
             await client.do(App.add, 1)
 
 
+async def test_an_unpinned_client_follows_a_cluster_that_was_rebuilt(servers):
+    """It is told once, as after a recovery."""
+    await servers.start("a")
+    found = [servers.at["a"]]
+    async with quorum.connect(lambda: found, pin_cluster=False) as client:
+        await client.do(App.add, 5)
+        await servers.start("b")
+        first, found[:] = current_connection(client), [servers.at["b"]]
+        servers.scopes["a"].cancel()
+        await until(lambda: current_connection(client) is not first)
+        with pytest.raises(quorum.ClusterRecovered):
+            await client.read(App.get)
+        assert 1 == await client.do(App.add, 1)
+
+
 async def test_tls_admits_members_and_listed_clients_only(servers, tmp_path):
     """The client checks the server's name, too."""
     issuer = Issuer(tmp_path)

@@ -13,7 +13,7 @@ from typing import TypeAlias
 from quorum._core.messages import ClusterId, Members
 from quorum.errors import ConfigError, WrongCluster
 from quorumkit._addresses import Address, address_list, parse_address
-from quorumkit._cluster_ids import succeeds
+from quorumkit._cluster_ids import split_id, succeeds
 
 Servers: TypeAlias = Iterable[str] | Callable[[], Iterable[str]]
 
@@ -21,7 +21,7 @@ Servers: TypeAlias = Iterable[str] | Callable[[], Iterable[str]]
 class KnownCluster:
     """The ID of the cluster, and the addresses that were given or learned from its servers."""
 
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, servers: Servers, *, is_pinned: bool = True) -> None:
         self._find = servers if callable(servers) else None
         self.given = {} if callable(servers) else dict(map(_parse_server, servers))
         self._learned: dict[Address, str] = {}
@@ -30,6 +30,8 @@ class KnownCluster:
         self.names = self.given
         """The name that each server's certificate must contain, by the server's address."""
         self.id: ClusterId = ""
+        self.is_pinned = is_pinned
+        """False if a cluster that was rebuilt from scratch may replace the known one."""
 
     def refresh(self) -> str:
         """Ask the user's function for the addresses, if there is one; return what went wrong."""
@@ -46,9 +48,12 @@ class KnownCluster:
         """Raise `WrongCluster` if these are the members of another cluster.
 
         A client follows its cluster through a recovery, and never returns to the old servers.
+        Unless it is pinned, it also accepts a cluster that was bootstrapped separately.
         """
         ours, theirs = self.id, members.cluster_id
-        if ours and theirs != ours and not succeeds(theirs, ours):
+        if not ours or theirs == ours or succeeds(theirs, ours):
+            return
+        if self.is_pinned or split_id(theirs)[0] == split_id(ours)[0]:
             raise WrongCluster(f"it is not a member of the cluster with ID {ours}")
 
     def learn(self, members: Members) -> None:
