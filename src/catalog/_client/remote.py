@@ -40,6 +40,9 @@ HOLD_SECONDS: Final = 7.0
 """The default of `hold`. A blocking query reports an outage after this time in any case."""
 WATCH_SECONDS: Final = 10.0
 """The time between two polls of the agent. A closed connection is noticed at once."""
+IDLE_SECONDS: Final = 15.0
+"""A program closes its connection to a server after this time without calls, because a cluster may
+have many more programs than its servers accept connections."""
 _ABOUT_GIVEN_AGENT: Final = (AgentStatus.info, Membership.members)
 
 
@@ -124,9 +127,14 @@ class RemoteAgent:
         def addresses() -> list[str]:
             return [format_address(one) for one in self._anyone()]
 
-        kind, hold = self.servers.registry_type, self._hold
         return open_client(
-            addresses, open_stream, kind, hold, self.random, is_distant=bool(datacenter)
+            addresses,
+            open_stream,
+            self.servers.registry_type,
+            self._hold,
+            self.random,
+            is_distant=bool(datacenter),
+            idle_timeout=IDLE_SECONDS,
         )
 
     async def _diagnose(self, datacenter: str) -> None:

@@ -101,15 +101,17 @@ class HomeRoute(Route):
                 self._others, call_of(HomeRoute.diagnose, (), {}), 0.0
             )
 
-    async def serve_client(self, accept: Accept) -> None:
+    async def serve_client(self, accept: Accept, *, for_program: bool) -> None:
         """Serve a client of quorum. An agent that is no server copies its bytes to one."""
         if (server := self._server()) is not None and server.is_serving:
-            await server.serve_client(await accept())
+            async with server.client_slots.occupy(for_program=for_program):
+                await server.serve_client(await accept())
         elif self._config.server:
             raise NoLeader(self._status.activity() if server is None else server.problem())
         elif others := self._others():
             address = self._random.choice(others)
-            async with await self._connections.open_stream(address, REGISTRY) as far:
+            far = await self._connections.open_stream(address, REGISTRY, relayed=for_program)
+            async with far:
                 await join_streams(await accept(), far)
         else:
             raise Unreachable(NO_SERVER)

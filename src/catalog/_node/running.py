@@ -32,6 +32,7 @@ from catalog._node.lookups import Lookups
 from catalog._node.reconciler import Reconciler
 from catalog._node.route import HomeRoute
 from catalog._node.server import RunningServer
+from catalog._port.handshake import Hello
 from catalog._port.network import REGISTRY
 from catalog._port.offers import AgentCall, Offers, call_of
 from catalog._port.serving import Accept
@@ -293,16 +294,16 @@ class RunningNode:
         self.wan.check_arrival(call)
         return await self.offers.answer(call)
 
-    async def _serve_client(self, datacenter: str, accept: Accept) -> None:
-        if self._is_distant(datacenter):
-            await self.wan.tunnel(datacenter, accept)
+    async def _serve_client(self, hello: Hello, accept: Accept) -> None:
+        if self._is_distant(datacenter := hello.detail):
+            await self.wan.tunnel(datacenter, accept, for_program=hello.for_program)
         else:
-            await self._home.serve_client(accept)
+            await self._home.serve_client(accept, for_program=hello.for_program)
 
-    async def _serve_distant_client(self, datacenter: str, accept: Accept) -> None:
-        if datacenter != (here := self.config.datacenter):
+    async def _serve_distant_client(self, hello: Hello, accept: Accept) -> None:
+        if (datacenter := hello.detail) != (here := self.config.datacenter):
             raise NoPath(f"this server is in {here!r}, and does not forward to {datacenter[:64]!r}")
-        await self._home.serve_client(accept)
+        await self._home.serve_client(accept, for_program=hello.for_program)
 
     # The life of a server.
 

@@ -15,11 +15,14 @@ import quorum
 from catalog._cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog._cluster.membership import FormedServer, Membership
 from catalog._log import log_event
+from catalog._port.slots import Slots
 from catalog._servers.copies import Copies
 from catalog._servers.route import Handle, Route
 from catalog._servers.servers import Servers, nothing
 from catalog.errors import CatalogError, NoLeader, Unavailable
 
+CLIENTS_MAX: Final = 2048
+"""Connections of agents and programs to the replica. `quorum` accepts no more than this."""
 FAULT_SECONDS: Final = 5.0
 """The pause after an unexpected error in an application's work for the leader."""
 LOOK_SECONDS: Final = 0.5
@@ -48,6 +51,9 @@ class RunningServer:
         route = _ReplicaRoute(nursery, self.replica, self.autopilot.outage)
         self.servers = Servers(lambda _: route, Copies(nursery.start_soon), registry_type, None)
         """Calls this replica with the server's own authority, which needs no token."""
+        full = f"server {self.raft.id} has {CLIENTS_MAX} clients already"
+        self.client_slots = Slots(CLIENTS_MAX, full)
+        """Shared by the callers at the agent's port and at its WAN port."""
         self.is_serving = False
         """False until access control is in force, if the settings enable it."""
         self.is_behind = False
@@ -87,18 +93,24 @@ class RunningServer:
         return "" if self.is_serving else "this server is still turning on access control"
 
     async def serve_client(self, stream: trio.abc.Stream) -> None:
-        """Serve a client of quorum, until it or this server has ended."""
-        ended = trio.Event()
+        """Serve a client of quorum, until it or this server has ended, or until cancelled."""
+        scope, ended = trio.CancelScope(), trio.Event()
 
         async def serve() -> None:
             try:
-                await self.replica.serve_client(stream)
+                with scope:
+                    await self.replica.serve_client(stream)
             finally:
                 ended.set()
 
         if not self.nursery.cancel_scope.cancel_called:
             self.nursery.start_soon(serve)
-            await ended.wait()
+            try:
+                await ended.wait()
+            finally:  # the caller closes the stream next, so the replica must have let go of it
+                scope.cancel()
+                with trio.CancelScope(shield=True):
+                    await ended.wait()
 
     async def while_leading(
         self,

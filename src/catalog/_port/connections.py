@@ -246,10 +246,13 @@ class Connections:
             await connection.ended.wait()
 
     async def open_stream(
-        self, address: Address, purpose: str, detail: str = ""
+        self, address: Address, purpose: str, detail: str = "", *, relayed: bool = False
     ) -> trio.abc.Stream:
-        """Return a stream for another protocol; raise `Unreachable`, or the agent's refusal."""
-        stream, hello = await self._dial(address, purpose, detail)
+        """Return a stream for another protocol; raise `Unreachable`, or the agent's refusal.
+
+        `relayed` tells the agent that the stream will carry the bytes of a program.
+        """
+        stream, hello = await self._dial(address, purpose, detail, relayed=relayed)
         self.identity.learn(hello.cluster_id)
         return stream
 
@@ -282,7 +285,7 @@ class Connections:
             del self._open[address]
 
     async def _dial(
-        self, address: Address, purpose: str, detail: str
+        self, address: Address, purpose: str, detail: str, *, relayed: bool = False
     ) -> tuple[trio.abc.Stream, Hello]:
         self._raise_if_closed()
         if address not in self._diallers:
@@ -292,7 +295,7 @@ class Connections:
         try:
             stream, answer = await on_trio.dial(
                 self._diallers[address],
-                partial(self._introduce, purpose, detail),
+                partial(self._introduce, purpose, detail, relayed=relayed),
                 self._nursery,
                 source=self._source,
                 open_stream=self._open_stream,
@@ -306,12 +309,12 @@ class Connections:
         return stream, answer
 
     async def _introduce(
-        self, purpose: str, detail: str, raw: trio.abc.Stream, address: Address
+        self, purpose: str, detail: str, raw: trio.abc.Stream, address: Address, *, relayed: bool
     ) -> tuple[trio.abc.Stream, Hello | Exception]:
         if isinstance(raw, trio.SocketStream):
             keep_alive(raw)
             close_in_children(raw)  # its end tells the agent that an owner has died
-        return await self._handshake.introduce(purpose, detail, raw, address)
+        return await self._handshake.introduce(purpose, detail, raw, address, relayed=relayed)
 
     def _raise_if_closed(self) -> None:
         if self._nursery.cancel_scope.cancel_called:

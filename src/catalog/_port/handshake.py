@@ -32,6 +32,7 @@ VERSIONS: Final = Versions(4, 4)
 HELLO_BYTES_MAX: Final = 4096
 CALLS: Final = ""
 """The purpose of a connection for offered methods."""
+RELAYED: Final = "relayed"
 TLS_REQUIRED: Final = (
     f"the agent requires TLS: give its secret ({HOW_TO_GIVE}). If it has certificate files, "
     "give the command --config, or --tls-ca, --tls-cert and --tls-key; "
@@ -56,10 +57,18 @@ class Hello:
     purpose: str = CALLS
     detail: str = ""
     versions: Versions = VERSIONS
+    is_relayed: bool = False
+    """True if an agent opens this stream on behalf of a program. Release 0.6 ignores it."""
+
+    @property
+    def for_program(self) -> bool:
+        """True if the connection serves a program, directly or through agents."""
+        return self.is_relayed or not self.name
 
     def to_frame(self) -> Frame:
         """Return the frame. A later release may add fields to its body."""
         body = f"{self.name}\0{self.cluster_id}\0{self.purpose}\0{self.detail}"
+        body += f"\0{RELAYED}" if self.is_relayed else ""
         return Frame(HELLO, self.versions[0] << 32 | self.versions[1], self.cluster, body.encode())
 
     @classmethod
@@ -67,10 +76,10 @@ class Hello:
         """Return the content of a frame, or raise `ProtocolError`."""
         if frame.kind != HELLO:
             raise ProtocolError("its handshake is invalid")
-        fields = [*frame.body.decode(errors="replace").split("\0"), "", "", ""]
-        name, cluster_id, purpose, detail = fields[:4]
+        fields = [*frame.body.decode(errors="replace").split("\0"), "", "", "", ""]
+        name, cluster_id, purpose, detail, relayed = fields[:5]
         versions = Versions(*divmod(frame.number, 1 << 32))
-        return cls(frame.label, name, cluster_id, purpose, detail, versions)
+        return cls(frame.label, name, cluster_id, purpose, detail, versions, relayed == RELAYED)
 
 
 @frozen
@@ -89,19 +98,28 @@ class Handshake:
     """The same for callers. `None`: they need a role in this data centre."""
     identity: ClusterIdentity = Factory(ClusterIdentity)
 
-    def hello(self, purpose: str = CALLS, detail: str = "") -> Frame:
+    def hello(self, purpose: str = CALLS, detail: str = "", *, relayed: bool = False) -> Frame:
         """Return the present `Hello` of this end."""
-        return Hello(self.cluster, self.name, self.identity.id, purpose, detail).to_frame()
+        cluster_id = self.identity.id
+        return Hello(
+            self.cluster, self.name, cluster_id, purpose, detail, is_relayed=relayed
+        ).to_frame()
 
     async def introduce(
-        self, purpose: str, detail: str, stream: trio.abc.Stream, address: Address
+        self,
+        purpose: str,
+        detail: str,
+        stream: trio.abc.Stream,
+        address: Address,
+        *,
+        relayed: bool = False,
     ) -> tuple[trio.abc.Stream, Hello | Exception]:
         """Begin as the caller. Return the agent's `Hello`, or why it refuses this purpose."""
         await stream.send_all(MAGIC)
         if self.trust is not None:
             assert isinstance(stream, trio.SocketStream), "only sockets have TLS"
             stream = await start_tls(stream, self.trust.certificates, ProtocolError)
-        await stream.send_all(self.hello(purpose, detail).to_bytes())
+        await stream.send_all(self.hello(purpose, detail, relayed=relayed).to_bytes())
         try:
             answer = await _receive_frame(stream)
         except GaveUp:

@@ -32,7 +32,8 @@ from quorumkit._outage import Outage
 from quorumkit._system import keep_alive
 
 CONNECTIONS_MAX: Final = 2048
-"""Connections for each purpose."""
+"""Connections for each purpose. Programs and agents are counted separately, here and per host, so
+that programs cannot use up the connections that agents need."""
 PER_HOST_MAX: Final = 100
 """Connections for calls from one host, as in Consul."""
 CALLS_MAX: Final = 16_384
@@ -49,8 +50,8 @@ PROGRESS_SECONDS: Final = 1.0
 
 Answer: TypeAlias = Callable[[AgentCall], Awaitable[Any]]
 Accept: TypeAlias = Callable[[], Awaitable[trio.abc.Stream]]
-StreamHandler: TypeAlias = Callable[[str, Accept], Awaitable[None]]
-"""Gets the detail of a purpose. It raises a `CatalogError` to refuse, or accepts the stream."""
+StreamHandler: TypeAlias = Callable[[Hello, Accept], Awaitable[None]]
+"""Gets the caller's `Hello`. It raises a `CatalogError` to refuse, or accepts the stream."""
 
 
 class Serving:
@@ -63,7 +64,7 @@ class Serving:
         self.memory = 0
         """The bytes that all calls under way take."""
         self._handshakes, self._refusals = Handshakes(), Outage()
-        self._by_purpose, self._by_host = Counter[str](), Counter[str]()
+        self._by_purpose, self._by_host = Counter[tuple[str, bool]](), Counter[tuple[str, bool]]()
 
     @property
     def connections(self) -> int:
@@ -99,29 +100,30 @@ class Serving:
             handler = calls if hello.purpose == CALLS else self.purposes.get(hello.purpose)
             if handler is None:
                 raise ProtocolError(f"this agent has no streams for {hello.purpose[:64]!r}")
-            with self._counted(hello.purpose, host):
-                await handler(hello.detail, accept)
+            with self._counted(hello, host):
+                await handler(hello, accept)
         except CatalogError as error:
             if not is_accepted:
                 await refuse(stream, error)
             raise
 
     @contextmanager
-    def _counted(self, purpose: str, host: str) -> Iterator[None]:
-        is_limited = bool(host) and purpose == CALLS
+    def _counted(self, hello: Hello, host: str) -> Iterator[None]:
+        is_limited = bool(host) and hello.purpose == CALLS
+        purpose, source = (hello.purpose, hello.for_program), (host, hello.for_program)
         if self._by_purpose[purpose] >= CONNECTIONS_MAX:
             raise ProtocolError(f"this agent has {CONNECTIONS_MAX} connections already")
-        if is_limited and self._by_host[host] >= self._per_host_max:
+        if is_limited and self._by_host[source] >= self._per_host_max:
             raise ProtocolError(
                 f"{self._per_host_max} connections are from {host} (`connections_per_host_max`)"
             )
         self._by_purpose[purpose] += 1
-        self._by_host[host] += is_limited
+        self._by_host[source] += is_limited
         try:
             yield
         finally:
             self._by_purpose[purpose] -= 1
-            self._by_host -= Counter({host: is_limited})  # it drops hosts without connections
+            self._by_host -= Counter({source: is_limited})  # it drops hosts without connections
 
     def _log_closed(self, host: str, error: Exception) -> None:
         """Warn of each reason only now and then, because a refused caller keeps coming back."""
@@ -141,7 +143,7 @@ class _Calls:
         self._under_way: dict[int, trio.CancelScope] = {}
         self._told_id, self._progress_at = serving.handshake.identity.id, -inf
 
-    async def run(self, _detail: str, accept: Accept) -> None:
+    async def run(self, _hello: Hello, accept: Accept) -> None:
         """Answer calls until the caller is gone, or has been idle for too long."""
         channel = FrameStream(await accept(), codec.CALL_BYTES_MAX + codec.FRAMING_BYTES)
         async with trio.open_nursery() as nursery:

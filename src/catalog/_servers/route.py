@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
+from math import inf
 from random import Random
 from typing import Any, Final, TypeAlias
 
@@ -147,6 +148,7 @@ async def open_client(
     random: Random,
     *,
     is_distant: bool = False,
+    idle_timeout: float = inf,
 ) -> AsyncIterator[quorum.Client[Any]]:
     """Open a client whose streams have passed the handshake of an agent's port.
 
@@ -164,6 +166,7 @@ async def open_client(
         addresses,
         registry_type,
         timeout=hold,
+        idle_timeout=idle_timeout,
         pin_cluster=not is_distant,
         open_stream=open_or_fail,
         random=Random(random.getrandbits(64)),

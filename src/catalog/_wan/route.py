@@ -25,6 +25,7 @@ from catalog._members import KeyAction, KeysReport
 from catalog._port.connections import NO_SERVER, Connections
 from catalog._port.network import REGISTRY, join_streams
 from catalog._port.offers import AgentCall, call_of, offered
+from catalog._port.slots import Slots
 from catalog._wan.pool import Pool
 from catalog._wan.view import Datacenter, WanMember, WanView
 from catalog.errors import (
@@ -32,7 +33,6 @@ from catalog.errors import (
     NoLeader,
     NoPath,
     NoServers,
-    Overloaded,
     ServersNeeded,
     Unavailable,
 )
@@ -60,7 +60,8 @@ class Wan:
         self._pool = pool
         self._leaderless: dict[str, Address] = {}
         """By data centre: the server that found no leader. Perhaps it alone is cut off."""
-        self._tunnels = 0
+        full = f"{config.name} has {TUNNELS_MAX} clients of other data centres"
+        self._tunnels = Slots(TUNNELS_MAX, full)
         self._turn = random.randrange(1 << 16)
         """Counts the streams, so that they spread, and a client that redials gets a new server."""
 
@@ -150,36 +151,39 @@ class Wan:
                 f"{self._config.datacenter!r}, which does not forward it"
             )
 
-    async def open_stream(self, there: str) -> trio.abc.Stream:
+    async def open_stream(self, there: str, *, relayed: bool = False) -> trio.abc.Stream:
         """Return a stream to quorum's service at a server of another data centre."""
         if self._pool is None:
-            return await self._open_next(self._connections, self._gateways(), there)
+            return await self._open_next(
+                self._connections, self._gateways(), there, relayed=relayed
+            )
         with _naming(there, servers := _servers(self._pool, there)):
             best = [one.address for one in servers if one.health is servers[0].health]
-            return await self._open_next(self._pool.network.connections, best, there)
+            return await self._open_next(
+                self._pool.network.connections, best, there, relayed=relayed
+            )
 
-    async def tunnel(self, there: str, accept: Callable[[], Awaitable[trio.abc.Stream]]) -> None:
+    async def tunnel(
+        self, there: str, accept: Callable[[], Awaitable[trio.abc.Stream]], *, for_program: bool
+    ) -> None:
         """Copy the bytes between a client and another data centre, until either end closes.
 
         Both ends close a silent stream, so the tunnel needs no timeout of its own.
         """
-        if self._tunnels >= TUNNELS_MAX:
-            raise Overloaded(f"{self._config.name} has {TUNNELS_MAX} clients of other data centres")
-        self._tunnels += 1
-        try:
-            async with await self.open_stream(there) as far:
-                await join_streams(await accept(), far)
-        finally:
-            self._tunnels -= 1
+        async with (
+            self._tunnels.occupy(for_program=for_program),
+            await self.open_stream(there, relayed=for_program) as far,
+        ):
+            await join_streams(await accept(), far)
 
     async def _open_next(
-        self, connections: Connections, addresses: list[Address], there: str
+        self, connections: Connections, addresses: list[Address], there: str, *, relayed: bool
     ) -> trio.abc.Stream:
         if not addresses:
             raise NoServers(NO_SERVER)
         self._turn += 1
         return await connections.open_stream(
-            addresses[self._turn % len(addresses)], REGISTRY, there
+            addresses[self._turn % len(addresses)], REGISTRY, there, relayed=relayed
         )
 
     async def _ask_gateway(

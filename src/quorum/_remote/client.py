@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from logging import WARNING
+from math import inf
 from pathlib import Path as FilePath
 from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
@@ -93,6 +94,7 @@ class OpenClient:
     open_stream: OpenStream | None
     cluster: KnownCluster
     random: Random | None = None
+    idle_timeout: float = inf
     view: View = field(factory=View)
     last_answers: LastAnswers = field(factory=LastAnswers)
     driver: TrioDriver = field(init=False)
@@ -103,9 +105,8 @@ class OpenClient:
     def new_core(self) -> ClientCore:
         """Return the core for a driver."""
         random = self.random or Random()
-        return ClientCore(
-            self.cluster, self.tls, self.timeout, random, stays_connected=not is_uwsgi_master()
-        )
+        idle_timeout = 0.0 if is_uwsgi_master() else self.idle_timeout
+        return ClientCore(self.cluster, self.tls, self.timeout, random, idle_timeout=idle_timeout)
 
     def call(self, operation: str, *arguments: object) -> RemoteCall[Any]:
         """Return a call that sends these plain values, and returns the server's raw answer."""
@@ -118,6 +119,7 @@ class OpenClient:
             self.state_type,
             tls=self.tls,
             timeout=self.timeout,
+            idle_timeout=self.idle_timeout,
             pin_cluster=self.cluster.is_pinned,
             open_stream=self.open_stream,
         )
@@ -483,6 +485,7 @@ async def connect(
     secret_file: str | FilePath | None = None,
     tls: BaseTls | None = None,
     timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
+    idle_timeout: float = inf,
     pin_cluster: bool = True,
     open_stream: OpenStream | None = None,
     random: Random | None = None,
@@ -506,6 +509,8 @@ async def connect(
         tls: a `Tls`, if the servers have certificate files instead. The certificate must name a
             member, or one of the servers' `Tls.clients`.
         timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
+        idle_timeout: seconds without calls or watches after which the client closes its connection.
+            The next call opens a new one. By default the client stays connected.
         pin_cluster: by default the client refuses the servers of any cluster but the first one it
             reached, because addresses get reused. With `False` it also follows a cluster that was
             rebuilt from scratch, and reports that like a recovery, with `ClusterRecovered`.
@@ -530,7 +535,9 @@ async def connect(
     if open_stream is None:
         tls = choose_tls(tls, secret, secret_file)
     cluster = KnownCluster(servers, is_pinned=pin_cluster)
-    shared = OpenClient(servers, state_type, tls, timeout, open_stream, cluster, random)
+    shared = OpenClient(
+        servers, state_type, tls, timeout, open_stream, cluster, random, idle_timeout
+    )
     async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
         shared.claims = Claims(shared.driver.nursery, timeout)
         shared.claims.on_unseen_recovery = shared.view.tell_again

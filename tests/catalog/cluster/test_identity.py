@@ -117,9 +117,9 @@ async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypa
     await server.put("key", b"value")
     hello = Handshake.hello
 
-    def both(handshake, *purpose):
+    def both(handshake, *purpose, **how):
         early = Hello(handshake.cluster, handshake.name).to_frame().to_bytes()
-        frame = hello(handshake, *purpose)
+        frame = hello(handshake, *purpose, **how)
         return (
             SimpleNamespace(to_bytes=lambda: early + frame.to_bytes()) if handshake.name else frame
         )

@@ -245,7 +245,7 @@ async def test_bad_requests_are_answered_as_such(stranger):
     assert found("k") == decode_result(call_of(Desk.get, ("k",), {}).offer, answers[3].body)
 
 
-async def test_calls_and_connections_are_bounded(connections, desk, address, stranger, monkeypatch):
+async def test_calls_and_connections_are_bounded(nursery, desk, address, stranger, monkeypatch):
     """One too many is refused, with an error that says so, and the others go on."""
     monkeypatch.setattr(serving, "CALLS_MAX", 2)
     monkeypatch.setattr(serving, "CONNECTIONS_MAX", 1)
@@ -253,7 +253,7 @@ async def test_calls_and_connections_are_bounded(connections, desk, address, str
     await stranger.stream.send_all(b"".join(get(number, "held") for number in range(3)))
     busy = await stranger.receive()
     with pytest.raises(Unreachable, match="1 connections already"):
-        await connections.reach([address])
+        await Connections(nursery, Handshake("", "")).reach([address])
     desk.released.set()
 
     assert (FAILURE, 2, "busy") == busy[:3]
@@ -279,10 +279,10 @@ async def test_waiting_requests_are_bounded_over_all_connections(
 async def test_a_stream_is_handed_over_to_another_protocol_or_refused(connections, nursery):
     """The refusal keeps its class, and no byte of the other protocol is lost."""
 
-    async def shout(detail, accept):
-        if detail == "nowhere":
+    async def shout(hello, accept):
+        if hello.detail == "nowhere":
             raise NoPath("no way there")
-        await (await accept()).send_all(detail.upper().encode())
+        await (await accept()).send_all(hello.detail.upper().encode())
 
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address, served = listener.socket.getsockname(), serving.Serving(Handshake("c", "a"))

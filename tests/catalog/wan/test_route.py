@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -61,7 +63,7 @@ class Script:
             raise Unreachable(NO_SERVER)
         return await self.send(addresses[0])
 
-    async def open_stream(self, address, _purpose, _detail):
+    async def open_stream(self, address, _purpose, _detail, *, relayed):
         return await self.send(address)
 
     async def send(self, address, _call=None):
@@ -220,14 +222,38 @@ async def test_tunnels_are_limited_and_end_with_their_clients(autojump_clock, nu
     async def accept():
         return near
 
-    nursery.start_soon(way.tunnel, "b", accept)
+    tunnel = partial(way.tunnel, "b", accept, for_program=True)
+    nursery.start_soon(tunnel)
     for source, target in ((client, server), (server, client)):
         await source.send_all(b"bytes")
         assert b"bytes" == await target.receive_some()
     with pytest.raises(Overloaded, match="1 clients of other data centres"):
-        await way.tunnel("b", accept)
+        await tunnel()
 
     await client.aclose()
     assert b"" == await server.receive_some()
     await wait_all_tasks_blocked()
-    await way.tunnel("b", accept)
+    await tunnel()
+
+
+async def test_an_agent_takes_over_the_tunnel_of_a_program(autojump_clock, nursery, monkeypatch):
+    """Only if all tunnels are in use. An agent's own tunnel is never taken."""
+    monkeypatch.setattr("catalog._wan.route.TUNNELS_MAX", 1)
+    script = Script({"near.b": ALIVE})
+    way = wan_route(script)
+
+    async def open_tunnel(*, for_program):
+        (client, near), (script.answers["near.b"], server) = (memory_stream_pair() for _ in "ab")
+        nursery.start_soon(
+            partial(way.tunnel, "b", AsyncMock(return_value=near), for_program=for_program)
+        )
+        await client.send_all(b"bytes")
+        assert b"bytes" == await server.receive_some()
+        return client
+
+    program = await open_tunnel(for_program=True)
+    await open_tunnel(for_program=False)
+
+    assert b"" == await program.receive_some()
+    with pytest.raises(Overloaded):
+        await way.tunnel("b", AsyncMock(), for_program=False)

@@ -101,7 +101,7 @@ class ClientCore:
         tls: the client's certificate.
         timeout: seconds after which a call fails.
         random: chooses the first server, the pauses and the IDs of reads.
-        stays_connected: False closes the connection whenever there are no calls.
+        idle_timeout: seconds without calls after which the connection is closed.
 
     """
 
@@ -112,13 +112,14 @@ class ClientCore:
         timeout: float,
         random: Random,
         *,
-        stays_connected: bool = True,
+        idle_timeout: float = inf,
     ) -> None:
         self.deadline = inf
         """The time at which `step` must be called at the latest."""
         self.is_closed = False
         self._cluster, self._tls, self._timeout, self._random = cluster, tls, timeout, random
-        self._stays_connected = stays_connected
+        self._idle_timeout, self._idle_at = idle_timeout, -inf
+        """From `_idle_at` on, a client without requests needs no connection."""
         self._choice = ServerChoice(cluster, random)
         self._requests: dict[ClientRequest, None] = {}
         """All requests that have not ended, oldest first."""
@@ -242,6 +243,7 @@ class ClientCore:
     def _begin(self, calls: list[RemoteCall[Any]], deadline: float, now: float) -> ClientRequest:
         request = ClientRequest(calls, deadline)
         self._requests[request] = None
+        self._idle_at = now + self._idle_timeout
         if self.is_closed:
             self._fail(request, closed(in_doubt=False))
             return request
@@ -479,7 +481,7 @@ class ClientCore:
                 self._effects.append(dial)
 
     def _dial_when_due(self, now: float) -> None:
-        if self._requests or (self._was_connected and self._stays_connected):
+        if self._requests or (self._was_connected and now < self._idle_at):
             due = self._choice.next_dial_at(is_idle=not self._requests)
             if now >= due:
                 self._effects.append(self._choice.dial())
@@ -544,7 +546,9 @@ class ClientCore:
         self._unnumbered = deque(request for request in self._unnumbered if request.waiting)
         if self._opening is not None and self._opening.waiting and not self._unnumbered:
             self._remove_call(self._opening, 0)
-        if not self._requests and not self._stays_connected:
+        if self._requests:
+            self._idle_at = now + self._idle_timeout
+        elif now >= self._idle_at:
             self._current = None
         self._check_at = now + CHECK_SECONDS if self._requests or self._current else inf
 

@@ -1,0 +1,41 @@
+"""A connection limit under which agents take precedence over programs.
+
+Programs may use every free slot. If none is left, an agent evicts the newest program, whose client
+reconnects to another server. So programs never keep a machine from registering its services.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import trio
+
+from catalog.errors import Overloaded
+
+
+class Slots:
+    """At most `limit` connections. Further ones are refused with the message `refusal`."""
+
+    def __init__(self, limit: int, refusal: str) -> None:
+        self._free, self._refusal = trio.Semaphore(limit), refusal
+        self._programs: dict[trio.CancelScope, None] = {}
+        """The connections that can be evicted, oldest first."""
+
+    @asynccontextmanager
+    async def occupy(self, *, for_program: bool) -> AsyncIterator[None]:
+        """Hold a slot during the block, or raise `Overloaded`. An eviction cancels the block."""
+        if not self._free.value:
+            if for_program or not self._programs:
+                raise Overloaded(self._refusal)
+            newest, _ = self._programs.popitem()
+            newest.cancel()
+        await self._free.acquire()
+        with trio.CancelScope() as scope:
+            if for_program:
+                self._programs[scope] = None
+            try:
+                yield
+            finally:
+                self._programs.pop(scope, None)
+                self._free.release()
