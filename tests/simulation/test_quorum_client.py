@@ -71,6 +71,43 @@ def test_a_write_goes_on_at_another_server_within_three_seconds(fault):
     assert world.seconds_for() < 3
 
 
+def test_a_client_leaves_a_server_without_a_leader_although_no_request_waits():
+    """That server would answer each stale read at once, with old data."""
+    world = connected()
+    isolated = world.server
+    world.leaderless.add(isolated)
+    world.run_for(3)
+    assert world.server != isolated
+
+
+def test_a_backup_stays_with_a_server_that_loses_its_leader():
+    """No other server has its snapshot open."""
+    world = World(0)
+    world.seconds_for("backup")
+    server = world.server
+    world.leaderless.add(server)
+    world.run_for(5)
+    assert world.server == server
+
+
+def test_idle_clients_back_off_while_no_server_has_a_leader():
+    """Thousands of handshakes would delay the election."""
+    world = connected()
+    world.leaderless.update(NAMES)
+    world.run_for(120)
+    assert len(world.dial_times) < 30
+
+
+@pytest.mark.parametrize("leaderless", [NAMES[:1], NAMES])
+def test_a_stale_read_that_has_to_connect_skips_one_server_without_a_leader(leaderless):
+    """It does not search any longer, because stale reads are meant to work without a leader."""
+    for world in map(World, range(8)):
+        world.leaderless.update(leaderless)
+        world.call(READ).is_stale = True
+        world.run_for(0.2)
+        assert world.server not in leaderless or leaderless == NAMES
+
+
 def test_a_slow_query_is_not_begun_again_while_its_server_lives():
     """A write beside it moves on."""
     world = connected()

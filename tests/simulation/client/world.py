@@ -125,7 +125,7 @@ class Wire:
             return self.world.cluster.propose(open_request(self.world.served.total()), [])
         if operation == "propose":
             return self.world.cluster.propose(arguments[0], arguments[-1])
-        if operation == "read":
+        if operation in ("read", "look"):
             return [(at, call or None) for at, call in enumerate(arguments[1])]
         return arguments[0]
 

@@ -134,7 +134,7 @@ class ClientCore:
         """The write that `_opening` shows to them for that purpose."""
         self._connections: list[ClientConnection] = []
         self._current: ClientConnection | None = None
-        self._was_connected = self._needs_better_server = False
+        self._was_connected = self._needs_better_server = self._has_skipped = False
         self._check_at = inf
         self._effects: list[ClientEffect] = []
 
@@ -204,7 +204,7 @@ class ClientCore:
             return
         if connection.greeting is not greeting and connection is self._current:
             self._learn(connection, now)
-            if not self._requests:
+            if not self._requests and not connection.suspicion:
                 self._choice.note_success(connection.server)
         for reply in replies:
             if (request := connection.requests.get(reply[0])) is not None:
@@ -303,6 +303,7 @@ class ClientCore:
             return
         request.connection, request.sent_at = connection, now
         connection.requests[request.number] = request
+        connection.has_backup |= request.operation == "backup"
         if request.is_long_poll:
             request.deadline = now + protocol.LONG_POLL_SECONDS + self._timeout
 
@@ -456,7 +457,7 @@ class ClientCore:
         greeting = new.greeting
         assert greeting is not None
         if self._current is None:
-            return True
+            return not self._skips(new)
         if dial.is_move:
             return greeting.leader == greeting.server and greeting.has_room
         self._needs_better_server = bool(self._current.suspicion)
@@ -465,6 +466,19 @@ class ClientCore:
             self._choice.note_failure(new.server, new.suspicion, now)
             return False
         return self._needs_better_server
+
+    def _skips(self, new: ClientConnection) -> bool:
+        """Skip one server without a leader, which would answer a waiting stale read with old data.
+
+        The next connection is taken in any case, because the whole cluster may lack a leader.
+        """
+        has_choice = len(self._cluster.names) > 1 and not self._has_skipped
+        self._has_skipped = (
+            has_choice and bool(new.suspicion) and any(request.is_stale for request in self._queue)
+        )
+        if self._has_skipped:
+            self._choice.avoid(new.server)
+        return self._has_skipped
 
     def _learn(self, connection: ClientConnection, now: float) -> None:
         assert connection.greeting is not None
@@ -559,8 +573,7 @@ class ClientCore:
             self._leave(connection, why, now)
             self.disconnected(connection, why, now)
         elif connection is self._current:
-            can_move = any(not request.is_costly for request in connection.requests.values())
-            self._needs_better_server = can_move and bool(connection.suspicion)
+            self._needs_better_server = connection.should_be_replaced
             if self._needs_better_server:
                 self._choice.avoid(connection.server)
         else:

@@ -87,6 +87,8 @@ class ClientConnection:
         """The requests that wait for a reply, by number."""
         self.is_full = False
         """Set by the driver while it holds bytes that the network has not taken."""
+        self.has_backup = False
+        """True once the server was asked to open a snapshot for this connection."""
         self.batches_answered = 0
         self.checks_retired = 0
         """The checks since the core has stopped using this connection for new requests."""
@@ -117,6 +119,17 @@ class ClientConnection:
         if self._hello_number is not None and unanswered_checks >= SUSPECT_CHECKS:
             return "it has stopped answering"
         return "it has no leader" if self.greeting and self.greeting.is_behind else ""
+
+    @property
+    def should_be_replaced(self) -> bool:
+        """True if the client should look for a better server.
+
+        A server without a leader is left even if no request waits, because it would keep answering
+        stale reads with old data. A backup stays, because only this server has its snapshot open.
+        """
+        if self.greeting is not None and self.greeting.is_behind and not self.has_backup:
+            return True
+        return bool(self.suspicion) and not all(one.is_costly for one in self.requests.values())
 
     def send(self, *fields: object) -> int:
         """Queue a request and return its number; raise ValueError if it is too large."""
