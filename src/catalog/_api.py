@@ -557,8 +557,10 @@ async def connect(
     Args:
         address: `host:port` of any agent, or several as a list or with commas. Clients spread
             over them. Services and sessions belong to the node of the first one that answers, and
-            fail with it. `registered` moves to the next one after 7 s at most. Default:
-            `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
+            fail with it. `registered` moves to the next one after 7 s at most. But a service
+            without an `address` is listed at its agent's, so once you register one, the client
+            uses only the first host for these calls: name the agent on your own machine first.
+            Default: `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
         registry_type: the class that the servers replicate, or one with the parts that you call.
         cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
             the client stays with the cluster that it reaches first.

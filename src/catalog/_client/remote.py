@@ -1,15 +1,18 @@
 """The way to an agent in another process, and to its servers, without being a member.
 
 Registrations and heartbeats concern one agent, the client's *home*: the first given address that
-answers. Calls that any agent can answer go to the given addresses in a random order, so that
-clients spread, and then to the servers. Commands and queries go to a server, directly or through an
-agent. The client stays with the cluster that it has reached first (`catalog._port.identity`).
+answers. A service without an address is listed at that agent's address, so it ties the home to the
+first given host.
+
+Calls that any agent can answer go to the given addresses in a random order, so that clients
+spread, and then to the servers. Commands and queries go to a server, directly or through an agent.
+The client stays with the cluster that it has reached first (`catalog._port.identity`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from logging import DEBUG, WARNING
 from random import Random
@@ -22,19 +25,22 @@ from catalog._cluster.membership import Membership
 from catalog._cluster.status import AgentStatus
 from catalog._log import log_event
 from catalog._node.control import AgentControl
+from catalog._node.local.registrar import Registrar
 from catalog._node.route import HomeRoute
 from catalog._port.connections import Connections
 from catalog._port.identity import OtherCluster
 from catalog._port.network import REGISTRY
 from catalog._port.offers import AgentCall, call_of
+from catalog._registry.calls import Reply
 from catalog._servers.copies import Copies
 from catalog._servers.options import ReadOptions
 from catalog._servers.route import LEARNED_ADDRESS, DistantRoutes, Route, open_client
 from catalog._servers.servers import Servers
-from catalog.errors import CatalogError, NoPath, NoServers, ProtocolError, ServersNeeded
+from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ProtocolError, ServersNeeded
 from quorumkit._addresses import Address, format_address, parse_address
 from quorumkit._backoff import pauses
 from quorumkit._dialler.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
+from quorumkit._waiting_room import WaitingRoom
 
 HOLD_SECONDS: Final = 7.0
 """The default of `hold`. A blocking query reports an outage after this time in any case."""
@@ -43,6 +49,10 @@ WATCH_SECONDS: Final = 10.0
 IDLE_SECONDS: Final = 15.0
 """A program closes its connection to a server after this time without calls, because a cluster may
 have many more programs than its servers accept connections."""
+ONLY_FIRST_HOST: Final = (
+    "The other agents were not tried, because they would list a service without an address at "
+    "their own: name this machine's agent first, or give the service an address"
+)
 _ABOUT_GIVEN_AGENT: Final = (AgentStatus.info, Membership.members)
 
 
@@ -65,8 +75,14 @@ class RemoteAgent:
         self.nursery, self.random, self.identity = nursery, random or Random(), connections.identity
         self.servers = Servers(self._route_to, Copies(nursery.start_soon), registry_type)
         self._connections, self._hold, self._token = connections, hold, token
-        self._addresses, self._given = addresses, self.random.sample(addresses, len(addresses))
+        self._given = self.random.sample(addresses, len(addresses))
+        self._homes = addresses
+        """The agents that may become the home, in the order of preference."""
         self._home: Address | None = None
+        self._holds = WaitingRoom()
+        """The open calls of `Registrar.hold`. If they fail, their services are registered again."""
+        self._is_leaderless = False
+        """True if the last lookup has shown that the agent in use reaches no leader."""
         self._learned: list[Address] = []
         self._no_servers = ""
         """The agent's explanation, if its cluster has no servers."""
@@ -86,28 +102,60 @@ class RemoteAgent:
 
     async def answer(self, call: AgentCall) -> Any:
         """Return the answer of the home, or of any agent if that makes no difference."""
-        send, hold = self._connections.send_to_any, self._hold
+        hold = self._hold
         if any(
             isinstance(one, ReadOptions) and one.wait_seconds for one in call.arguments.values()
         ):
             hold = min(hold, HOLD_SECONDS)
         if call.offer.method in _ABOUT_GIVEN_AGENT:
             if self._home is None:
-                return await send(lambda: self._given, call, hold)
+                return await self._connections.send_to_any(lambda: self._given, call, hold)
         elif call.offer.any_datacenter:
-            return await send(self._anyone, call, hold)
-        if self._home is None:  # in the given order, so that all processes choose the same
-            first = await self._reach(self._addresses, hold, in_order=True)
-            self._home = self._home or first
+            return await self._ask_anyone(call, hold)
+        if call.offer.method is Registrar.register and not call.arguments["service"].address:
+            self._stay_on_first_host()
+        with self._holds.waiting() if call.offer.method is Registrar.hold else nullcontext():
+            return await self._ask_home(call, hold)
+
+    async def _ask_anyone(self, call: AgentCall, hold: float) -> Any:
+        try:
+            result = await self._connections.send_to_any(self._anyone, call, hold)
+        except (NoLeader, NoServers):
+            self._is_leaderless |= not call.datacenter
+            raise
+        if isinstance(result, Reply) and not call.datacenter:
+            self._is_leaderless = not result.known_leader
+        return result
+
+    async def _ask_home(self, call: AgentCall, hold: float) -> Any:
+        while self._home not in self._homes:
+            first = await self._find_home(hold)
+            self._home = self._home if self._home in self._homes else first
         home = self._home
-        if len(self._addresses) > 1:  # a long `hold` must not delay the move to the next one
+        if len(self._homes) > 1:  # a long `hold` must not delay the move to the next one
             hold = min(hold, HOLD_SECONDS)
         try:
-            return await send(lambda: [home], call, hold)
+            return await self._connections.send_to_any(lambda: [home], call, hold)
         except NoServers:
             if self._home == home:  # it may be gone for good, so `registered` moves to the next
                 self._home = None
             raise
+
+    async def _find_home(self, hold: float) -> Address:
+        """Try the agents in the given order, so that all processes choose the same one."""
+        try:
+            return await self._reach(self._homes, hold, in_order=True)
+        except NoServers as error:
+            if len(self._homes) == len(self._given):
+                raise
+            raise NoServers(f"{error.reason}. {ONLY_FIRST_HOST}") from error
+
+    def _stay_on_first_host(self) -> None:
+        """Rule out agents on other hosts, which would list a service at their own address."""
+        self._homes = [one for one in self._homes if one[0] == self._homes[0][0]]
+        if self._home is not None and self._home not in self._homes:
+            self._home = None
+            self._holds.send_away(NoServers("this client has moved to its first agent"))
 
     def _anyone(self) -> list[Address]:
         return list(dict.fromkeys([*self._given, *self._learned]))
@@ -165,6 +213,7 @@ class RemoteAgent:
                 # In order, so that an agent gets its clients back after a restart.
                 agent = await self._connections.reach(self._given, in_order=True)
                 await self._connections.wait_end(agent)
+            self._demote_leaderless_agent()
             for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self.random):
                 try:
                     await self._learn_servers(self._given)
@@ -174,6 +223,11 @@ class RemoteAgent:
                 with suppress(CatalogError):  # the agent may be gone for good
                     await self._learn_servers(self._learned)
                 await trio.sleep(IDLE_PAUSE_FACTOR * pause)
+
+    def _demote_leaderless_agent(self) -> None:
+        """Prefer the next given agent if the present one has no leader: it may be isolated."""
+        if self._is_leaderless:
+            self._given, self._is_leaderless = [*self._given[1:], self._given[0]], False
 
     async def _learn_servers(self, agents: Sequence[Address]) -> None:
         call = call_of(AgentControl.servers, (), {})

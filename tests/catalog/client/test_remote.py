@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from catalog import NoServers, Service
+from catalog import Consistency, NoServers, Service, TtlCheck
 from catalog._client.remote import WATCH_SECONDS, RemoteAgent
 from catalog._node.local.registrar import Registrar
 from catalog._registry.keys.part import Keys
@@ -127,9 +127,74 @@ async def test_a_long_hold_does_not_keep_a_service_at_a_dead_server(autojump_clo
     async with (
         open_cluster(clients=0) as cluster,
         cluster.connect("s1", "s2", "s3", hold=60) as client,
-        client.registered(Service("web")),
+        client.registered(Service("web", address="10.0.0.7")),
     ):
         await cluster.crash("s1")
         await trio.sleep(30)
 
         assert ["s2"] == [one.node.name for one in (await client.lookup("web")).instances]
+
+
+async def nodes_of(cluster, service):
+    """Return the names of the nodes at which a service is healthy."""
+    return [one.node.name for one in (await cluster.nodes["s1"].lookup(service)).instances]
+
+
+async def test_a_service_without_an_address_waits_for_its_own_agent(autojump_clock):
+    """The reserve would list it at the address of another machine."""
+    async with (
+        open_cluster(servers=1, clients=2) as cluster,
+        cluster.connect("c1", "c2") as provider,
+        provider.registered(Service("web", port=8080)),
+    ):
+        await cluster.crash("c1")
+        await trio.sleep(25)
+        assert [] == await nodes_of(cluster, "web")
+        await cluster.start("c1")
+        await trio.sleep(15)
+        assert ["c1"] == await nodes_of(cluster, "web")
+
+
+async def test_a_service_without_an_address_does_not_start_at_the_reserve(autojump_clock):
+    """The error says why. Once its agent is back, the client's other services move there too."""
+    api = Service("api", address="10.0.0.7", checks=[TtlCheck(ttl=60)])
+    async with open_cluster(servers=1, clients=2) as cluster:
+        await cluster.crash("c1")
+        async with cluster.connect("c1", "c2") as provider, provider.registered(api):
+            with pytest.raises(NoServers, match="name this machine's agent first"):
+                await provider.register(Service("web", port=8080))
+            assert [] == await nodes_of(cluster, "web")
+
+            await cluster.start("c1")
+            await provider.register(Service("web", port=8080))
+            await trio.sleep(10)
+            await provider.heartbeat("api")
+            await trio.sleep(1)
+            assert ["c1"] == await nodes_of(cluster, "web") == await nodes_of(cluster, "api")
+
+
+@pytest.mark.long
+async def test_stale_readers_leave_an_isolated_server(autojump_clock):
+    """The programs still reach it. Keys come from any server, and lookups from a given agent."""
+    names, stale = ("s1", "s2", "s3"), Consistency.STALE
+
+    async def read(program):
+        web = await program.lookup("web", consistency=stale)
+        return (await program.get("colour", consistency=stale)).value, len(web.instances)
+
+    async with open_cluster(clients=0) as cluster, AsyncExitStack() as stack:
+        leader = await cluster.leader()
+        await leader.put("colour", b"red")
+        await cluster.settle()
+        programs = [await stack.enter_async_context(cluster.connect(*names)) for _ in range(9)]
+        assert {(b"red", 0)} == {await read(one) for one in programs}
+
+        cluster.partition(min({*names} - {leader.name}))
+        await leader.put("colour", b"green")
+        await leader.register(Service("web"))
+        for _ in range(10):
+            await trio.sleep(2)
+            seen = {await read(one) for one in programs}
+
+        assert {(b"green", 1)} == seen
+        cluster.heal()
