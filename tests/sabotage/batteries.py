@@ -150,3 +150,15 @@ def job_returns_to_a_broken_machine(patch):
 def clock_in_1970_votes(patch):
     """Believes a clock that was never set."""
     patch.setattr(job_worker, "EARLIEST", timetable.EPOCH)
+
+
+@broken(Named(LEASES + "test_a_revision_that_a_lagging_server_lacks_is_not_refused"))
+def revision_checked_by_stale_read(patch):
+    """A lagging server makes a valid revision look like one from another cluster."""
+    verify = leases.Changes._verify
+
+    def sabotaged(changes, revision):
+        changes._seems_ahead = True
+        verify(changes, revision)
+
+    patch.setattr(leases.Changes, "_verify", sabotaged)

@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from attrs import define, evolve, field, frozen
 
-from quorum import NOW, Moment, QuorumError, command
+from quorum import NOW, Moment, QuorumError, Unavailable, command
 from quorum._objects.topics import note_change, note_read, tracked
 from quorum.batteries._sizes import size_of
 from quorum.lowlevel import Expiring
@@ -34,7 +34,7 @@ HISTORY_BYTES_MAX: Final = 16 << 20
 
 
 class ChangesLost(QuorumError):
-    """A watcher is too far behind. Read the keys again, and watch from that revision."""
+    """A watcher cannot get all changes. Read the keys again, and watch from that revision."""
 
 
 @frozen
@@ -221,30 +221,36 @@ class Changes:
 
     Raises:
         ChangesLost: the watcher is more than `HISTORY_MAX` changes or `HISTORY_BYTES_MAX` behind,
-            or the cluster was recovered.
+            the cluster was recovered, or it has not reached the revision `after`, which must
+            therefore be from another cluster.
 
     """
 
     def __init__(self, leases: Any, prefix: str = "", after: int | None = None) -> None:
         self._leases, self._prefix, self._after = leases, prefix, after
+        self._is_verified = not after
+        """True once a server is known to have reached `after`. Until then, only its revision is
+        watched."""
+        self._seems_ahead = False
+        """True if a server has not. It may just be lagging, so a linearizable read decides."""
         self._request(HISTORY_MAX)
         self._received: deque[Change[Any]] = deque()
-        self._is_lost = False
+        self._why_lost = ""
         self._has_answer = False
         """True from an answer until the next request, whose watch has not connected yet."""
 
     @property
     def connected(self) -> bool:
         """False during an outage, after which the iteration goes on by itself."""
-        return not self._is_lost and (self._has_answer or bool(self._watch.connected))
+        return not self._why_lost and (self._has_answer or bool(self._watch.connected))
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Change[Any]:
         while self._must_wait():
-            with self._fewer_if_too_large():
-                self._receive(*await anext(self._watch))
+            with self._asking():
+                self._receive(*await (self._read() if self._seems_ahead else anext(self._watch)))
         return self._received.popleft()
 
     def __iter__(self) -> Self:
@@ -252,36 +258,58 @@ class Changes:
 
     def __next__(self) -> Change[Any]:
         while self._must_wait():
-            with self._fewer_if_too_large():
-                self._receive(*next(self._watch))
+            with self._asking():
+                self._receive(*(self._read() if self._seems_ahead else next(self._watch)))
         return self._received.popleft()
 
     def _must_wait(self) -> bool:
-        if self._is_lost:
+        if self._why_lost:
             raise ChangesLost(
-                f"the changes after revision {self._after} are no longer kept: read "
-                f"`Leases.listing`, and watch from its revision"
+                f"{self._why_lost}: read `Leases.listing`, and watch from its revision"
             )
         return not self._received
 
+    def _read(self) -> Any:
+        return self._leases.read(Leases.changes, self._prefix, None)
+
     def _receive(self, revision: int, changes: list[Change[Any]] | None) -> None:
-        self._is_lost, self._has_answer = changes is None, True
+        self._has_answer = True
+        if not self._is_verified:
+            self._verify(revision)
+            return
+        if changes is None:
+            self._why_lost = f"the changes after revision {self._after} are no longer kept"
         self._received.extend(changes or ())
         if revision != self._after:
             self._after = revision
             self._request(min(2 * self._limit, HISTORY_MAX))
 
+    def _verify(self, revision: int) -> None:
+        if revision >= (self._after or 0):
+            self._is_verified, self._seems_ahead = True, False
+            self._request(HISTORY_MAX)
+        elif self._seems_ahead:
+            self._why_lost = (
+                f"revision {self._after} is from another cluster; this one is at {revision}"
+            )
+        else:
+            self._seems_ahead = True
+
     def _request(self, limit: int) -> None:
-        self._limit = limit
-        self._watch = self._leases.watch(Leases.changes, self._prefix, self._after, limit)
+        self._limit, after = limit, self._after if self._is_verified else None
+        self._watch = self._leases.watch(Leases.changes, self._prefix, after, limit)
 
     @contextmanager
-    def _fewer_if_too_large(self) -> Iterator[None]:
-        """Ask for fewer changes at a time if they do not fit into one reply to a client."""
+    def _asking(self) -> Iterator[None]:
+        """Handle the errors of one request that another attempt can overcome."""
         self._has_answer = False
         try:
             yield
-        except ValueError:
+        except Unavailable:
+            if not self._seems_ahead:
+                raise
+            self._seems_ahead = False  # wait for the next revision, and check again
+        except ValueError:  # the changes do not fit into one reply to a client
             if self._limit == 1:
                 raise
             self._request(max(1, self._limit // 16))

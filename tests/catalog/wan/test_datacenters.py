@@ -187,10 +187,14 @@ async def test_a_data_centre_that_is_down_still_exists_after_a_restart(agents):
 
 @pytest.mark.long
 async def test_a_data_centre_is_reached_again_after_it_was_rebuilt(agents, pair):
-    """It has a new cluster ID. The first call succeeds, and a watch needs no call to resume."""
+    """It has a new cluster ID. The first call succeeds, and readers resume by themselves."""
     one, two = pair
     agent = await agents.start("c1", datacenter="a", join=[one.address])
-    async with connect(agent.address) as program, connect(agent.address) as watcher:
+    async with (
+        connect(agent.address) as program,
+        connect(agent.address) as watcher,
+        one.at("b").subscribe_keys("") as keys,
+    ):
         callers = [catalog.at("b") for catalog in (one, agent, program)]
         for there in callers:
             await there.put("colour", b"red")
@@ -208,6 +212,8 @@ async def test_a_data_centre_is_reached_again_after_it_was_rebuilt(agents, pair)
             async for reply in watch:
                 if reply.value and reply.value.value == b"green":
                     break
+            while [b"green"] != [entry.value for entry in keys.view]:
+                await anext(keys)
         for there in callers:
             assert b"green" == (await there.get("colour")).value
             assert await there.put("shape", b"round")

@@ -73,6 +73,35 @@ async def test_a_key_expires_in_an_idle_cluster(autojump_clock, failover):
         assert -0.001 <= late < (2 if failover else 0.1)
 
 
+async def test_a_revision_from_another_cluster_is_refused(autojump_clock):
+    """The watcher would silently skip all changes up to that revision."""
+    async with open_cluster(Leases[int]) as cluster:
+        leases = cluster.replicas[(await cluster.leader()).id]
+        await leases.do(Leases.put, "key", 1)
+        changes = Changes(leases, after=50)
+        for _ in range(2):
+            with pytest.raises(ChangesLost, match="50 is from another cluster; this one is at 1"):
+                await anext(changes)
+        assert not changes.connected
+
+
+async def test_a_revision_that_a_lagging_server_lacks_is_not_refused(autojump_clock):
+    """The watcher waits through the outage, although its read times out."""
+    async with open_cluster(Leases[int]) as cluster, trio.open_nursery() as nursery:
+        leader = await cluster.leader()
+        leases, lagging = cluster.replicas[leader.id], cluster.followers(leader)[0].id
+        cluster.network.isolate(lagging)
+        after = await leases.do(Leases.put, "seen", 1)
+        await leases.do(Leases.put, "new", 2)
+
+        async def heal():
+            await trio.sleep(40)
+            cluster.network.heal()
+
+        nursery.start_soon(heal)
+        assert "new" == (await anext(Changes(cluster.replicas[lagging], after=after))).key
+
+
 @pytest.mark.long
 async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock):
     """Changes of other keys do not push a waiting watcher out of the history."""

@@ -17,7 +17,7 @@ from quorum import aio, blocking, command
 from quorum._cli.app import main
 from quorum._objects.commands import encode
 from quorum._remote import protocol, service
-from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
+from quorum.batteries import Change, Changes, ChangesLost, Counter, Dict, Leases, Lock, Queue, hold
 from quorum.net._framing import MAGIC, PREFIX, frame
 from quorumkit import free_ports
 from tests.quorum.disk_cluster import until
@@ -412,6 +412,8 @@ async def test_threads_and_asyncio_watch_a_key_expire_and_hold_a_lock(servers, m
     def in_thread():
         client = blocking.connect(servers.at["a"]).open()
         leases = client.part(lambda app: app.leases)
+        with pytest.raises(ChangesLost, match="another cluster"):
+            next(Changes(leases, after=50))
         change = next(Changes(leases, after=leases.do(Leases.put, "k", "v", 0.2)))
         lock = client.part(lambda app: app.lock)
         with hold(lock):
