@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from catalog._client.remote import RemoteAgent
 from catalog._node.local.owners import Owners
 from catalog._node.local.registrations import LocalState
 from tests.sabotage.rows import Named, broken
@@ -19,3 +20,14 @@ def taken_port_stays_healthy(patch):
 def registration_ends_draining(patch):
     """A new worker brings an instance back that the operator has drained."""
     patch.setattr(LocalState, "as_registered", lambda _, service: service)
+
+
+@broken(
+    Named(
+        "tests/catalog/client/test_remote.py::"
+        "test_a_service_without_an_address_waits_for_its_own_agent"
+    )
+)
+def provider_moves_to_another_machine(patch):
+    """A service without an address is registered at any agent, and listed at that address."""
+    patch.setattr(RemoteAgent, "_stay_on_first_host", lambda _: None)

@@ -16,7 +16,7 @@ import trio
 from attrs import evolve
 
 import quorum
-from catalog._client.locks import LiveSession
+from catalog._client.locks import Lease, LiveSession
 from catalog._client.subscriptions import BaseSubscription
 from catalog._cluster import leader_task
 from catalog._node import reconcile
@@ -116,6 +116,12 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
         "reserve",
         lambda session, _, entry: entry is None or entry.session in ("", session.id),
     )
+
+
+@broken(named("test_facades.py::test_closing_a_connection_wakes_the_holders_of_its_locks"))
+def lock_released_under_a_thread(patch: pytest.MonkeyPatch) -> None:
+    """Closing a connection releases its locks, although threads are still inside their blocks."""
+    patch.setattr(Lease, "_must_expire", False)
 
 
 # --- commands ---------------------------------------------------------------------------------
