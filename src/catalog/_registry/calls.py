@@ -28,7 +28,8 @@ class Reply(quorum.Immutable, Generic[T_co]):
 
     value: T_co
     index: int
-    """Send the read again with `after=index` to wait for a change. It never decreases."""
+    """Send the read again with `after=index` to wait for a change. It can be lower than an earlier
+    one if a stale read reaches a lagging server, or if the cluster was rebuilt from scratch."""
     age: float = 0.0
     """Seconds since the value was last known to be current; 0: it is current."""
     known_leader: bool = True
