@@ -264,7 +264,9 @@ def no_window(patch):
     patch.setattr(Progress, "ready", sabotaged)
 
 
-@broken(Scenario("forwarding", "a_message_that_comes_twice_is_appended_once"))
+@broken(
+    Seeds("Exactly once"), Scenario("forwarding", "a_message_that_comes_twice_is_appended_once")
+)
 def forwarded_twice(patch):
     """A server appends what a follower passes on once more when the message comes twice."""
     handle = forwarding.on_forward
@@ -276,7 +278,9 @@ def forwarded_twice(patch):
     patch.setattr(forwarding, "on_forward", sabotaged)
 
 
-@broken(Scenario("replication", "replaced_entries_do_not_return_after_a_restart"))
+@broken(
+    Seeds("Persistence"), Scenario("replication", "replaced_entries_do_not_return_after_a_restart")
+)
 def old_tail_kept_on_disk(patch):
     """Overwrites entries on disk without cutting off what came behind the ones replaced."""
 
