@@ -9,7 +9,7 @@ import sys
 from typing import Any
 
 from tests.sabotage.rows import Row, run_within
-from tests.sabotage.table import ROWS
+from tests.sabotage.table import ROWS, all_rows
 
 
 def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> int:
@@ -73,4 +73,4 @@ def _write(text: str) -> None:
 
 if __name__ == "__main__":
     logging.getLogger().addHandler(logging.NullHandler())  # the simulated servers warn a lot
-    sys.exit(main())
+    sys.exit(main(rows=all_rows()))

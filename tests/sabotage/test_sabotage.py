@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
 from tests.sabotage.__main__ import main
 from tests.sabotage.mixes import CHANGES, CRASHES, PAUSES
-from tests.sabotage.rows import Row, Seeds
-from tests.sabotage.table import CHAPTERS, ROWS
+from tests.sabotage.rows import ROOT, Row, Seeds
+from tests.sabotage.table import CHAPTERS, ROWS, all_rows
 from tests.simulation.raft.world import run
 
 pytestmark = pytest.mark.long
@@ -38,6 +39,14 @@ def test_the_table_is_long_and_its_names_are_unique():
 
     assert len(ROWS) == len(rows) >= 90
     assert all(row.pitfall.endswith(".") for row in rows)
+
+
+def test_all_means_every_row_in_the_repository():
+    """A file with rows that no table includes would never be run."""
+    files = [*ROOT.glob("tests/sabotage/*.py"), *ROOT.glob("apps/*/tests/**/*sabotage*.py")]
+    included = {Path(row.break_rule.__code__.co_filename) for row in all_rows().values()}
+
+    assert included == {file for file in files if "\n@broken(" in file.read_text()}
 
 
 def test_the_command_prints_a_list_of_what_was_caught(capsys):
