@@ -13,7 +13,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from importlib.util import find_spec
 from math import inf
 from pathlib import Path
@@ -28,6 +28,7 @@ from quorumkit._simulation.scheduling import seeded
 from tests.clocks import holding, without_pauses
 
 SEED_VARIABLE = "QUORUMKIT_SEED"
+FRESH_SEEDS = "fresh seeds"
 ROOT = Path(__file__).resolve().parent
 
 # The tests start some hundred processes, each of which would otherwise compile all that it imports.
@@ -166,8 +167,11 @@ def pytest_report_header() -> str:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print for each failed test the command that repeats it with the same random cases."""
+    """Print the fresh seeds, and for each failed test the command that repeats its random cases."""
     stats, config = terminalreporter.stats, terminalreporter.config
+    for report in (*stats.get("passed", ()), *stats.get("failed", ())):
+        if seeds := dict(getattr(report, "user_properties", ())).get(FRESH_SEEDS):
+            terminalreporter.line(f"{FRESH_SEEDS} {seeds}: {report.nodeid}")
     failed = {report.nodeid for kind in ("failed", "error") for report in stats.get(kind, ())}
     if failed:
         terminalreporter.section("to repeat")
@@ -180,3 +184,15 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 def run_seed() -> int:
     """This run's seed, for tests that draw fresh cases of their own."""
     return int(os.environ[SEED_VARIABLE])
+
+
+@pytest.fixture
+def fresh_seeds(run_seed: int, request: pytest.FixtureRequest) -> Callable[[int], range]:
+    """Returns some seeds for a simulator, new ones for each commit. The summary lists them."""
+
+    def take(count: int) -> range:
+        first = 1000 + count * run_seed  # above the fixed seeds
+        request.node.user_properties.append((FRESH_SEEDS, f"{first} to {first + count - 1}"))
+        return range(first, first + count)
+
+    return take

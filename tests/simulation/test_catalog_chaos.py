@@ -38,6 +38,13 @@ def test_invariants_hold_and_all_features_are_exercised():
 
 
 @pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds):
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(1):
+        assert [] == run(seed, seconds=15.0).violations
+
+
+@pytest.mark.long
 def test_a_seed_is_one_run():
     """A repeated seed gives the same entries and steps."""
     one, two = run(7, seconds=10.0), run(7, seconds=10.0)

@@ -35,6 +35,13 @@ def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: 
 
 
 @pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds):
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(1):
+        assert [] == run(seed, datacenters=2, seconds=10.0).violations
+
+
+@pytest.mark.long
 def test_client_agents_say_nothing_to_other_data_centres() -> None:
     """An idle server's WAN traffic is the same with and without client agents."""
     alone, crowded = (measure(2, 1, clients, seconds=600.0) for clients in (0, 4))

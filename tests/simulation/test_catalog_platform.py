@@ -39,6 +39,13 @@ def test_no_step_breaks_a_guarantee():
 
 
 @pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds):
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(2):
+        assert (violation := run(seed).violation) is None, f"seed {seed}: {violation}"
+
+
+@pytest.mark.long
 def test_a_seed_determines_its_run(caplog, monkeypatch):
     """The command gives the same events again, in the same order, and exits with 0."""
     monkeypatch.setattr("logging.disable", lambda _: None)

@@ -20,6 +20,13 @@ from tests.simulation.api.world import World
 
 
 @pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds):
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(4):
+        assert (violation := run(seed).violation) is None, f"seed {seed}: {violation}"
+
+
+@pytest.mark.long
 def test_no_guarantee_is_broken():
     """Each procedure runs five times, and the faults really strike."""
     counts: Counter[str] = Counter()

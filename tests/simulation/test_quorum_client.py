@@ -23,6 +23,13 @@ def test_no_promise_is_broken():
     assert outcomes.keys() == {"success", "Unavailable", "Indeterminate"}
 
 
+@pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds):
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(5):
+        run(seed)
+
+
 def test_a_seed_determines_its_run():
     """So a violation can be replayed."""
     assert run(1) == run(1) != run(2)

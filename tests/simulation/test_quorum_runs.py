@@ -46,6 +46,13 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
 
 
 @pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds):
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(20):
+        assert [] == [str(one) for one in run(seed, steps=400).violations]
+
+
+@pytest.mark.long
 def test_invariants_hold_when_commands_are_superseded():
     """A cut-off leader must return while its clients still wait, which is rare in the sweep."""
     total = Report()

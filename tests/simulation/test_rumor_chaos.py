@@ -32,9 +32,9 @@ def test_invariants_hold(sweep: Report) -> None:
 
 
 @pytest.mark.long
-def test_invariants_hold_by_fresh_seeds(run_seed: int) -> None:
+def test_invariants_hold_by_fresh_seeds(fresh_seeds) -> None:
     """The seeds are derived from the seed of this test run."""
-    for seed in (2 * run_seed + 1_000, 2 * run_seed + 1_001):
+    for seed in fresh_seeds(2):
         assert [] == [str(finding) for finding in run(seed, periods=100).violations]
 
 

@@ -19,6 +19,13 @@ def test_no_invariant_of_records_is_violated(seed: int) -> None:
 
 
 @pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds) -> None:
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(1):
+        assert [] == [str(finding) for finding in run(seed, nodes=4, periods=60).violations]
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("name", ROWS)
 def test_the_simulator_notices(name: str) -> None:
     """Each broken rule violates the invariant that depends on it."""
