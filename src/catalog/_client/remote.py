@@ -128,10 +128,9 @@ class RemoteAgent:
         return result
 
     async def _ask_home(self, call: AgentCall, hold: float) -> Any:
-        while self._home not in self._homes:
+        while (home := self._home) is None or home not in self._homes:
             first = await self._find_home(hold)
             self._home = self._home if self._home in self._homes else first
-        home = self._home
         if len(self._homes) > 1:  # a long `hold` must not delay the move to the next one
             hold = min(hold, HOLD_SECONDS)
         try:
