@@ -173,7 +173,8 @@ class AccessDisabled(CatalogError):
     """Tokens and policies cannot be used, because access control is disabled.
 
     Nothing was done.
-    Enable it on the servers (`[acl]` in the configuration file).
+    Enable it on the servers (`[acl]` in the configuration file), or, if it was turned off, with
+    `catalog acl mode`.
     """
 
 

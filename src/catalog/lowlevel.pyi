@@ -19,6 +19,7 @@ from catalog._port.offers import CALLER_ADDRESS as CALLER_ADDRESS
 from catalog._port.offers import AgentCall as AgentCall
 from catalog._port.offers import call_of as call_of
 from catalog._registry.access.authorizer import permissions_of as permissions_of
+from catalog._registry.access.part import keep_protection as keep_protection
 from catalog._registry.access.rules import NAMED as NAMED
 from catalog._registry.access.rules import UNNAMED as UNNAMED
 from catalog._registry.access.values import ANONYMOUS as ANONYMOUS

@@ -15,6 +15,7 @@ from catalog._members import KeyAction as KeyAction
 from catalog._members import KeysReport as KeysReport
 from catalog._members import MemberHealth as MemberHealth
 from catalog._members import Role as Role
+from catalog._node.access.replication import ReplicationStatus as ReplicationStatus
 from catalog._node.access.server import AccessServer as AccessServer
 from catalog._node.control import AgentControl as AgentControl
 from catalog._registry.settings import Settings as Settings

@@ -14,6 +14,7 @@ from catalog._registry.access.part import Tokens as Tokens
 from catalog._registry.access.rules import RulesError as RulesError
 from catalog._registry.access.values import AccessRole as AccessRole
 from catalog._registry.access.values import Bearer as Bearer
+from catalog._registry.access.values import Enforcement as Enforcement
 from catalog._registry.access.values import Identity as Identity
 from catalog._registry.access.values import Policy as Policy
 from catalog._registry.access.values import ResolvedToken as ResolvedToken

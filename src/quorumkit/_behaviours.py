@@ -79,6 +79,13 @@ FILTERED_COLLECTIONS: Final = Behaviour(since=2)
 NEEDS_OF_HOLDS: Final = Behaviour(since=2)
 """The hold on a kept row stores the permissions of its command. Before, it stored none."""
 
+COPIED_TOKENS_CAN_CHANGE: Final = Behaviour(since=2)
+"""A promoted data centre can update a token whose secret it lacks. Before, it refused to."""
+
+RESTORES_KEEP_PROTECTION: Final = Behaviour(since=2)
+"""A restore keeps the bootstrap closed, and keeps the tokens if the backup has none or the data
+centre is a secondary. Before, it kept only the mode."""
+
 # The registry: services, keys, sessions and kept rows.
 
 # Other batteries.

@@ -20,6 +20,12 @@ def all_machines_serve(site: Site) -> None:
     site.wait_for_orders(*site.machines)
 
 
+def tokens_are_enforced(site: Site) -> None:
+    """With tokens: every agent denies strangers and the bootstrap, and serves the application."""
+    for machine in site.machines:
+        site.wait_until(f"{machine} checks tokens", partial(site.kind.expect_protection, machine))
+
+
 def all_copies_agree(site: Site) -> None:
     """Every server has the same data, nothing acknowledged is lost, and every worker is current."""
 
@@ -81,6 +87,7 @@ def _collect_summaries(site: Site, machine: Machine, found: dict[int, dict[str, 
 
 
 CHECKS: tuple[Callable[[Site], None], ...] = (
+    tokens_are_enforced,  # This is the first one, so that it sees servers that have just started.
     all_machines_serve,
     all_copies_agree,
     backup_succeeds,

@@ -95,7 +95,8 @@ class Site:
         """Save a backup over the previous one, as a nightly job does. It has one attempt."""
         file = self.home / "backup"
         servers = ",".join(self.addresses.values())
-        self.run(self.machines[0], f"quorum backup save {servers} {file} --timeout {self.patience}")
+        options = f"--timeout {self.patience} {self.kind.token_option(self.machines[0])}"
+        self.run(self.machines[0], f"quorum backup save {servers} {file} {options}")
         return file
 
     def place(self, machine: Machine, batch: Batch) -> Orders:

@@ -6,6 +6,9 @@ Usage: warehouse.py NAME HOST:PORT DIRECTORY NUMBER_OF_FOUNDERS [SEED:PORT ...]
 
 The first line runs a server of the registry, and the others run the workers of the same machine.
 `python -m tests.life registry` operates this program.
+
+Tokens are enforced. The servers read the secret of the management token from MANAGEMENT_TOKEN, and
+the workers read theirs from CATALOG_TOKEN. `warehouse.py create-token` creates that token, once.
 """
 
 import asyncio
@@ -24,7 +27,8 @@ from fastapi import FastAPI, Response
 
 import catalog
 import quorum
-from catalog import Holder, KeptTable, Registry, Service
+from catalog import READ, WRITE, AccessConfig, Holder, KeptTable, Need, Registry, Service, needs
+from catalog.parts import Identity, Policy, Token, Tokens
 from catalog_balancer import Balancers, Registered
 from catalog_balancer.httpx import AsyncTransport
 from quorum.batteries import Table
@@ -56,12 +60,14 @@ class Warehouse(Registry):
     orders: Table[str, Order] = Factory(Table)
     workers: KeptTable[Worker] = Factory(KeptTable)
 
+    @needs(Need("warehouse", WRITE))
     @quorum.command
     def add_orders(self, orders: tuple[Order, ...]) -> None:
         """Store all of these orders."""
         for order in orders:
             self.orders.put(order.key, replace(order, fee=FEE))
 
+    @needs(Need("warehouse", WRITE))
     @quorum.command
     def add_worker(self, worker: Worker, holder: Holder) -> None:
         """List a worker, until ten seconds after its process has died."""
@@ -71,6 +77,7 @@ class Warehouse(Registry):
         """Return all orders."""
         return tuple(self.orders.scan().values())
 
+    @needs(Need("warehouse", READ))
     def counts(self) -> dict[str, int]:
         """Return the numbers of orders and workers."""
         return {"orders": len(self.orders), "workers": len(self.workers.scan())}
@@ -89,15 +96,33 @@ async def run_server(name: str, bind: str, directory: str, founders: str, *seeds
         server=True,
         bootstrap_expect=int(founders),
         data_dir=directory,
+        acl=AccessConfig(
+            enabled=True, default_policy="deny", initial_management=os.environ["MANAGEMENT_TOKEN"]
+        ),
     )
     async with catalog.aio.open_catalog(config, Warehouse()) as registry:
         await registry.left.wait()
 
 
+async def create_token() -> None:
+    """Create the workers' token, which may provide the service and use our tables."""
+    policy = Policy(str(uuid4()), "warehouse", 'feature "warehouse" { policy = "write" }')
+    token = Token(
+        str(uuid4()),
+        os.environ["CATALOG_TOKEN"],
+        policies=(policy.id,),
+        identities=(Identity("service", "warehouse"),),
+    )
+    agent, management = os.environ["CATALOG_AGENT"], os.environ["MANAGEMENT_TOKEN"]
+    async with catalog.aio.connect(agent, Warehouse, token=management, hold=60) as registry:
+        await registry.do(Tokens.set_policy, policy)
+        await registry.do(Tokens.set_token, token)
+
+
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Give each worker its row, a balancer, and the present size of both tables."""
-    agent, state = os.environ["CATALOG_AGENT"], app.state
+    agent, token, state = os.environ["CATALOG_AGENT"], os.environ["CATALOG_TOKEN"], app.state
     state.counts = {}
 
     async def follow_counts() -> None:
@@ -106,7 +131,9 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
     with Balancers(agent) as state.balancers:
         async with (
-            catalog.aio.connect(agent, Warehouse, wait=True, hold=60) as state.registry,
+            catalog.aio.connect(
+                agent, Warehouse, token=token, wait=True, hold=60
+            ) as state.registry,
             httpx.AsyncClient(transport=AsyncTransport(state.balancers)) as state.http,
             state.registry.keep(Warehouse.add_worker, Worker(uuid4().hex)),
             asyncio.TaskGroup() as tasks,
@@ -151,6 +178,8 @@ async def show_summary() -> dict[str, object]:
 
 
 if __name__ == "__main__":
+    if sys.argv[1:] == ["create-token"]:
+        sys.exit(asyncio.run(create_token()))
     if len(sys.argv) < 5:
         sys.exit(__doc__)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")

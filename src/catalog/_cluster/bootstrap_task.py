@@ -114,7 +114,7 @@ class BootstrapTask:
             try:
                 with trio.fail_after(JOIN_SECONDS_MAX):
                     await self._network.connections.call(
-                        known.address, Operator.admit, me.name, ours.kind, ours.access_control
+                        known.address, Operator.admit, me.name, ours.kind, checks_tokens=True
                     )
             except (CatalogError, ValueError, trio.TooSlowError) as error:
                 why = str(error) or "it does not answer"

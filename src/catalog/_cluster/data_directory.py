@@ -3,6 +3,7 @@
     data_dir/
     ├── lock             held while an agent uses the directory
     ├── bootstrap.json   see `catalog._cluster.bootstrap`
+    ├── enforcement.json see `catalog._node.access.enforcement`
     ├── keyring.json     see `catalog._cluster.keyring`
     ├── members.json     see `catalog._cluster.remembered`
     ├── members-wan      see `catalog._wan.pool`

@@ -34,6 +34,8 @@ class KnownAgents:
         """The live servers of this agent's Raft cluster, with their addresses."""
         self.conflicting: tuple[str, ...] = ()
         """The live servers with the data of another cluster, such as that before a recovery."""
+        self.advertise_access_control = False
+        """True if a server that has not left says that the cluster has access control."""
         self.missed_others = False
         """True if the agent knew of other members at its start, and reached none of them."""
         self._members: Mapping[str, rumor.Member] = {}
@@ -133,6 +135,10 @@ class KnownAgents:
             if not self.is_foreign(one) and forwarding.get(one.address, one.name) == one.name
         }
         self.conflicting = tuple(one.name for one in living if self.is_foreign(one))
+        self.advertise_access_control = any(
+            one.metadata.access_control and one.health is not MemberHealth.LEFT
+            for one in self.present.values()
+        )
         self.wake()
 
 

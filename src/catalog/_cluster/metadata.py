@@ -58,7 +58,7 @@ class AgentMetadata:
     kind: str = REGISTRY
     """The kind of the server: `REGISTRY` or `OBJECT`."""
     access_control: bool = False
-    """True if the server checks tokens."""
+    """True if the server's cluster has access control or, until it knows, its settings do."""
 
     def to_meta(self) -> dict[str, str]:
         """Return the map that gossip sends."""

@@ -32,6 +32,7 @@ class AgentStatus:
     command_names: tuple[str, ...] = ()
     """The commands of the class that the server replicates."""
     count_services: Callable[[], int] = int
+    needs_token: Callable[[], bool] = bool
     why_not_serving: Callable[[], str] = str
     """Returns why the running server takes no calls of users yet; empty if it does."""
     instance: str = Factory(lambda: uuid4().hex)
@@ -89,7 +90,7 @@ class AgentStatus:
             state=self.activity(),
             instance=self.instance,
             uptime=self.uptime,
-            needs_token=config.acl.denies,
+            needs_token=self.needs_token(),
             services=self.count_services(),
         )
         if server is None:

@@ -46,16 +46,22 @@ def optional_path(value: Path | str | None) -> Path | None:
 
 @frozen(kw_only=True)
 class AccessConfig:
-    """Access control settings; see docs/registries/access-control.md."""
+    """Access control settings; see docs/registries/access-control.md.
+
+    `enabled`, `default_policy`, `report_only` and `primary_datacenter` are first values: a cluster
+    takes them from the first server that enables access control. From then on all agents follow the
+    cluster, and only `Tokens.set_enforcement` (`catalog acl mode`) changes them.
+    """
 
     enabled: bool = field(default=False, validator=instance_of(bool))
-    """Check the token of each request; set it on all agents, servers first."""
+    """Check the token of each request. Like the next two and `primary_datacenter`, this is only a
+    new cluster's first value; `catalog acl mode` changes it later."""
     default_policy: str = field(default="allow", validator=_check_default)
     """The decision when no rule matches: `allow` or `deny`. It never gives access to tokens and
     policies, nor to snapshots, which contain them."""
     report_only: bool = field(default=False, validator=instance_of(bool))
     """Log each request that would be denied, and carry it out. Tokens, policies and snapshots are
-    protected all the same. A reload applies this setting."""
+    protected all the same."""
     initial_management: str = _secret()
     """For servers: the secret of a token that may do everything. The leader creates it."""
     agent: str = _secret()

@@ -119,8 +119,11 @@ class RunningNode:
 
         audit = exits.enter_context(open_audit(config.acl))
         authorizer = Authorizer(config.acl.enabled, self.wall_clock, audit)
-        self.access = AccessControl(config, self.servers, nursery, authorizer)
-        self.access_server = AccessServer(membership, authorizer, self.wan.ask)
+        self.access = AccessControl(membership, self.servers, nursery, authorizer)
+        self.access_server = AccessServer(
+            membership, authorizer, self.access.enforcement, self.wan.ask
+        )
+        membership.status.needs_token = lambda: self.access.denies
 
         self.offers = Offers(self.access.answer)
         self.offers.add(*membership.offered, self.wan, self._home)
@@ -132,7 +135,8 @@ class RunningNode:
             self._add_services()
 
     def _add_services(self) -> None:
-        view = GossipView(self.config, self.gossip, self.agents)
+        view = GossipView(self.config, self.gossip, self.agents, self.access.allows_gossip)
+        self.access.enforcement.on_change.append(view.reconsider)
         self.lookups = Lookups(self.servers, view, self.agents, self.nursery)
         registrar = self.registrar = Registrar(
             self.membership, self.own_servers, view, self._read_node, self.random

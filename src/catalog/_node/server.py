@@ -55,7 +55,7 @@ class RunningServer:
         self.client_slots = Slots(CLIENTS_MAX, full)
         """Shared by the callers at the agent's port and at its WAN port."""
         self.is_serving = False
-        """False until access control is in force, if the settings enable it."""
+        """With access control: false until the replica checks callers as the cluster does."""
         self.is_behind = False
         """True if it may miss changes: it has no leader, has left, or has a stalled disk."""
         self._config, self._agents = membership.config, membership.agents

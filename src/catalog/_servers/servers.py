@@ -24,6 +24,7 @@ import trio
 from attrs import evolve, field, frozen
 
 import quorum
+from catalog._registry.access.part import Tokens
 from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import Reply
 from catalog._registry.indexes import Indexes
@@ -65,6 +66,9 @@ CURRENT_SECONDS: Final = 3.0
 """A server whose state is older than this counts as having no leader."""
 RETRY_SECONDS: Final = 0.25
 """The pause of a watch after an error that waiting may cure."""
+COPY_SECONDS: Final = 5.0
+"""The longest wait for a new token to reach the secondary data centre in which it was created."""
+COPY_POLL_SECONDS: Final = 0.02
 PARTS_MAX: Final = 1024
 """The handles that a route keeps, each for one method and one token."""
 
@@ -226,12 +230,30 @@ class Servers:
                 if not attempt and how == "read" and _was_paused(error, handle, route):
                     continue
                 if primary := _primary_in(error, self):
-                    return await primary._call(how, method, args, kwargs)  # noqa: SLF001 - its own class
+                    return await self._call_at(primary, how, method, args, kwargs)
                 raise await _explained(error, route, writes=how == "do") from error
             except (TypeError, ValueError) as error:
                 _raise_if_lacking(error)
                 raise
         raise AssertionError("the attempts do not end")
+
+    async def _call_at(
+        self, primary: Servers, how: str, method: Callable[..., Any], args: Any, kwargs: Any
+    ) -> Any:
+        """Make a call in the primary data centre. A token that it creates then works here too."""
+        result = await primary._call(how, method, args, kwargs)
+        if method is Tokens.set_token:
+            await self.wait_copied((args[0] if args else kwargs["token"]).accessor)
+        return result
+
+    async def wait_copied(self, accessor: str) -> None:
+        """Wait, for a limited time, until this secondary data centre has a copy of a token."""
+        with trio.move_on_after(COPY_SECONDS), suppress(CatalogError):  # the token exists anyway
+            while True:
+                with suppress(TokenNotFound):
+                    await self.read(Tokens.resolve, accessor)
+                    return
+                await trio.sleep(COPY_POLL_SECONDS)
 
     def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
         """Return the handle of the part that has a method, for this token."""

@@ -102,17 +102,14 @@ def protecting(*names: str) -> Configure:
 
 
 @pytest.mark.long
-async def test_a_new_server_without_access_control_gets_no_data(autojump_clock):
-    """It would answer stale reads without a token."""
-    async with open_cluster(
-        Books, servers=1, clients=0, configure=protecting("s1", "s3")
-    ) as cluster:
-        node = await cluster.start("s2")
-        await cluster.start("s3")
+async def test_a_new_server_without_access_control_is_admitted_unless_it_runs_0_6(autojump_clock):
+    """Such a server would follow its own settings, and answer everybody."""
+    async with open_cluster(Books, servers=1, clients=0, configure=protecting("s1")) as cluster:
+        await cluster.start("s2")
 
-        assert ("s1", "s3") == await servers_after_a_while(cluster)
-        assert node.node.server is None
-        assert "s2 has no access control, unlike s1" in (await node.info())["state"]
+        assert ("s1", "s2") == await servers_after_a_while(cluster)
+        with pytest.raises(ValueError, match="s3 has no access control, unlike s1"):
+            await cluster.nodes["s1"].call(Operator.admit, "s3", "registry", checks_tokens=False)
 
 
 async def test_a_new_server_with_access_control_joins_a_cluster_without(autojump_clock):

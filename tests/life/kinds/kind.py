@@ -70,6 +70,13 @@ class Kind(ABC):
     def install(self, machine: Machine, run: Run) -> None:  # noqa: B027 - most need nothing
         """Prepare a new cluster for the first workers."""
 
+    def token_option(self, machine: Machine) -> str:
+        """Return the option with which an operator's commands present a token, if they need one."""
+        return ""
+
+    def expect_protection(self, machine: Machine) -> None:  # noqa: B027 - most check no tokens
+        """Raise `Failure` if a stranger gets in, and `NotYet` unless the application does."""
+
     def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:  # noqa: B027 - optional
         """Run a troublesome program. All machines do so at once, and share the empty folder."""
 

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from uuid import uuid4
 
+import catalog.blocking
+from catalog import PermissionDenied, Service
+from catalog.operator import AccessServer, AgentStatus
 from quorum import ProposalError
 from quorum.blocking import connect
 from tests.life.kinds.kind import ROOT, Kind, Run, replace_once, uvicorn_command
 from tests.life.load import Batch, Orders
 from tests.life.machines import SECRET, WORKERS, Machine
-from tests.life.waiting import NotYet
+from tests.life.waiting import Failure, NotYet
+
+MANAGEMENT_TOKEN, APPLICATION_TOKEN = str(uuid4()), str(uuid4())
 
 NEW_TABLE_AND_COMMAND = """\
     returns_{release}: Table[str, str] = Factory(Table)
@@ -25,7 +33,8 @@ import os
 from catalog.blocking import connect
 from warehouse import Warehouse
 
-with connect(os.environ["CATALOG_AGENT"], Warehouse) as registry:
+token = os.environ["MANAGEMENT_TOKEN"]
+with connect(os.environ["CATALOG_AGENT"], Warehouse, token=token) as registry:
     registry.do(Warehouse.take_back_{release}, ("an order",))
 """
 
@@ -50,7 +59,38 @@ class Registry(Kind):
         return uvicorn_command(machine, "--factory warehouse:registered_app")
 
     def variables(self, machine: Machine) -> dict[str, str]:
-        return {"CATALOG_AGENT": machine.address}
+        return {
+            "CATALOG_AGENT": machine.address,
+            "CATALOG_TOKEN": APPLICATION_TOKEN,
+            "MANAGEMENT_TOKEN": MANAGEMENT_TOKEN,
+        }
+
+    def install(self, machine: Machine, run: Run) -> None:
+        run(machine, "python warehouse.py create-token")
+
+    def token_option(self, machine: Machine) -> str:
+        file = machine.folder / "management.token"
+        file.write_text(MANAGEMENT_TOKEN)
+        return f"--token-file {file}"
+
+    def expect_protection(self, machine: Machine) -> None:
+        try:
+            with catalog.blocking.connect(machine.address, secret=SECRET) as stranger:
+                attempts = {
+                    "write a key": partial(stranger.put, "intruder", b""),
+                    "register a service": partial(stranger.register, Service("intruder")),
+                    "inspect the agent": partial(stranger.call, AgentStatus.inspect),
+                    "bootstrap a token": partial(stranger.call, AccessServer.bootstrap),
+                }
+                for what, attempt in attempts.items():
+                    with suppress(PermissionDenied):
+                        attempt()
+                        raise Failure(f"A caller without a token can {what} at {machine}.")
+                stranger.with_token(APPLICATION_TOKEN).lookup("warehouse")
+        except PermissionDenied as error:
+            raise Failure(f"{machine} denies the application's token: {error}") from None
+        except ProposalError as error:
+            raise NotYet(f"{machine} does not answer: {error}") from None
 
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         # The other kinds must run without the balancer, which this program imports.
@@ -58,7 +98,7 @@ class Registry(Kind):
 
         try:
             with connect(machine.address, secret=SECRET) as registry:
-                orders = registry.read(warehouse.Warehouse.all_orders)
+                orders = registry.with_token(MANAGEMENT_TOKEN).read(warehouse.Warehouse.all_orders)
         except ProposalError as error:
             raise NotYet(f"{machine} does not list its orders: {error}") from None
         return {order.key: order.note for order in orders}

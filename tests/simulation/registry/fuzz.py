@@ -39,6 +39,7 @@ SPARED: Final = {
     "Membership.join_gossip",
     "Operator.remove_peer",
     "Registrar.hold",
+    "Tokens.set_enforcement",
 }
 """Methods that take servers or their permissions away, and one that never ends."""
 WAIT_SECONDS: Final = 0.01

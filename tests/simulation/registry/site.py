@@ -179,6 +179,10 @@ class Site:
 
     def __attrs_post_init__(self) -> None:
         self.id = id_of(self.name, self.datacenter)
+        self.erase_disk()
+
+    def erase_disk(self) -> None:
+        """Give the machine an empty disk."""
         self.disk = Disk(members=quorum.lowlevel.Members(voters=self.lan.servers))
 
     @property

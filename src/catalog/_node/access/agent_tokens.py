@@ -7,6 +7,7 @@ in `data_dir/tokens.json`, which only the agent's user can read.
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable
 from logging import WARNING
 from pathlib import Path
 from typing import Final
@@ -46,7 +47,8 @@ class AgentTokens:
 
     def __init__(self, config: AccessConfig, directory: Path | None, *, server: bool) -> None:
         """Read the saved tokens; raise `StartError` if the file is damaged."""
-        self._config = config
+        self.is_enabled: Callable[[], bool] = lambda: config.enabled
+        """Returns whether the cluster has access control."""
         self._configured = {
             AgentToken.DEFAULT: config.default,
             AgentToken.AGENT: config.agent,
@@ -58,7 +60,7 @@ class AgentTokens:
         remedy = "delete it, and set the tokens again"
         self._file = SavedFile(directory, FILE, dict[str, str], remedy)
         self._saving = trio.Lock()
-        self._saved = (self._file.load() or {}) if config.enabled else {}
+        self._saved = self._file.load() or {}
         if config.enabled and self.default:
             text = (
                 "HTTP and DNS clients without a token have the permissions of the default token; "
@@ -94,7 +96,7 @@ class AgentTokens:
     @needs(Need("agent", WRITE))
     async def set(self, _caller: Caller, purpose: AgentToken, secret: str) -> None:
         """Replace a token ("": none), and save it; raise `CatalogError` if it cannot be saved."""
-        if not self._config.enabled:
+        if not self.is_enabled():
             raise AccessDisabled(DISABLED)
         AccessConfig(agent=secret)  # it must be valid as a setting
         self._saved[purpose.value] = secret

@@ -19,34 +19,43 @@ from typing import Final, TypeVar
 import trio
 
 from catalog._callers import READ, WRITE, Caller, Need
-from catalog._config.agent import AgentConfig
+from catalog._cluster.membership import Membership
 from catalog._node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._node.access.enforcement import EnforcementFollower
 from catalog._node.access.known_tokens import KnownTokens, SavedTokens
 from catalog._port.offers import CALLER_ADDRESS, AgentCall
 from catalog._registry.access.audit import Request
 from catalog._registry.access.authorizer import Authorizer, CheckedCaller, permissions_of
 from catalog._registry.access.rules import Rule
-from catalog._registry.access.values import DEFAULTS, Bearer
+from catalog._registry.access.values import MANAGEMENT, Bearer
 from catalog._servers.servers import Servers
 from catalog._unchecked import evolve_unchecked
-from catalog.errors import NO_TOKEN, CatalogError, TokenNotFound
+from catalog.errors import NO_TOKEN, AccessDisabled, CatalogError, TokenNotFound
 
 T = TypeVar("T")
 
 PREPARE_SECONDS: Final = 3.0
 """The pause between two checks that the agent knows the tokens which an outage will need."""
+UNCHECKED: Final = Bearer("unchecked", ((MANAGEMENT.name, MANAGEMENT.rules),), WRITE)
+"""Any caller, once access control is off."""
 
 
 class AccessControl:
     """The tokens and decisions of an agent."""
 
     def __init__(
-        self, config: AgentConfig, servers: Servers, nursery: trio.Nursery, authorizer: Authorizer
+        self,
+        membership: Membership,
+        servers: Servers,
+        nursery: trio.Nursery,
+        authorizer: Authorizer,
     ) -> None:
-        acl = self._acl = config.acl
-        self.tokens = AgentTokens(acl, config.data_dir, server=config.server)
-        self._name, self._authorizer = config.name, authorizer
-        self._saved = SavedTokens(config.data_dir) if acl.enabled and not config.server else None
+        config = membership.config
+        self._acl, self._name, self._authorizer = config.acl, config.name, authorizer
+        self.enforcement = EnforcementFollower(membership, servers)
+        self.tokens = AgentTokens(config.acl, config.data_dir, server=config.server)
+        self.tokens.is_enabled = lambda: self.enforcement.value.enabled
+        self._saved = None if config.server else SavedTokens(config.data_dir)
         self._known = KnownTokens(servers, nursery, self._saved)
         rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
         self._recovery = Bearer("agent-recovery", (("agent recovery", rules),))
@@ -54,32 +63,42 @@ class AccessControl:
     @property
     def denies(self) -> bool:
         """True if calls are denied unless a rule allows them."""
-        return self._acl.denies
-
-    def set_report_only(self, *, enabled: bool) -> None:
-        """Switch between logging denials and enforcing them; see also `AccessServer`."""
-        self._acl = evolve_unchecked(self._acl, report_only=enabled)
+        now = self.enforcement.value
+        return now.enabled and now.default_policy == "deny" and not now.report_only
 
     @property
     def own_token(self) -> str:
         """The secret for the agent's own work."""
-        return self.tokens.agent if self._acl.enabled else ""
+        return self.tokens.agent
+
+    @property
+    def _report_only(self) -> bool:
+        return self.enforcement.value.report_only and not self.enforcement.is_in_doubt
+
+    def allows_gossip(self, service: str) -> bool:
+        """Return whether a service of this name may use gossip replication."""
+        now = self.enforcement.value
+        # Report-only mode must not disturb an agent that has yet to get its `[acl]` table.
+        is_restricted = now.enabled and (self._acl.enabled or not now.report_only)
+        return evolve_unchecked(self._acl, enabled=is_restricted).allows_gossip(service)
 
     async def run(self) -> None:
-        """Save the known tokens, and know in advance those that an outage will need."""
-        if self._saved is None:
-            return
+        """Follow the cluster, save the known tokens, and fetch those that an outage will need."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.enforcement.run)
+            if self._saved is None:
+                return
             nursery.start_soon(self._saved.run)
             while self._acl.gossip_services:
-                for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
-                    with suppress(CatalogError):
-                        await self._known.find(secret)
+                if self.enforcement.value.enabled:
+                    for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
+                        with suppress(CatalogError):
+                            await self._known.find(secret)
                 await trio.sleep(PREPARE_SECONDS)
 
     async def caller(self, token: str) -> Caller:
         """Return the permissions of a token; raise `TokenNotFound` if it does not exist."""
-        if not self._acl.enabled:
+        if not await self._is_enabled_for(token):
             return Caller(token, self._name)  # the servers may still check its token
         request = Request("a use of a token", host=CALLER_ADDRESS.get())
         return self._checked(request, token, await self._bearer(request, token))
@@ -91,17 +110,17 @@ class AccessControl:
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
         """Run a call if its token has what it needs, and return what that token may read."""
-        if not self._acl.enabled:
+        if not await self._is_enabled_for(call.token):
             return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
         bearer = await self._bearer(request, call.token)
         caller, wanted = self._checked(request, call.token, bearer), needs()
-        if caller.missing(wanted) and not self._acl.report_only:  # it may just have been granted
+        if caller.missing(wanted) and not self._report_only:  # it may just have been granted
             bearer = await self._bearer(request, call.token, fresh=True)
             caller.permissions, wanted = permissions_of(bearer), needs()
         self._authorizer.check(request, caller, wanted)
         writes = not call.offer.repeatable or any(one.access is WRITE for one in wanted)
-        if writes or self._acl.report_only:
+        if writes or self._report_only:
             result = await run(caller)
         else:
             result = await self._while_permitted(caller, bearer, wanted, run)
@@ -125,7 +144,7 @@ class AccessControl:
 
         def reconsider(changed: Bearer | None) -> None:
             if changed is not None:
-                caller.permissions = permissions_of(self._with_own_default(changed))
+                caller.permissions = permissions_of(changed)
             if changed is None or caller.missing(wanted):
                 scope.cancel()
 
@@ -136,28 +155,38 @@ class AccessControl:
         caller.require(*wanted)
         raise TokenNotFound(NO_TOKEN)
 
-    async def _bearer(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
+    async def _is_enabled_for(self, secret: str) -> bool:
+        """Return whether tokens are checked; raise `Unavailable` if the agent cannot find out."""
+        if self.enforcement.is_in_doubt:
+            if self._is_recovery(secret):
+                return True
+            await self.enforcement.confirm()
+        return self.enforcement.value.enabled
+
+    def _is_recovery(self, secret: str) -> bool:
         recovery = self.tokens.get(AgentToken.RECOVERY)
-        if recovery and compare_digest(secret.encode(), recovery.encode()):
+        return bool(recovery) and compare_digest(secret.encode(), recovery.encode())
+
+    async def _bearer(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
+        if self._is_recovery(secret):
             return self._recovery
         try:
             bearer = await self._known.find(secret, fresh=fresh)
             if self._authorizer.has_expired(bearer.expires):
                 raise TokenNotFound(NO_TOKEN)  # noqa: TRY301 - it is handled like an unknown one
         except TokenNotFound:
-            self._authorizer.note_unknown(request, report_only=self._acl.report_only)
-            if not self._acl.report_only:
+            self._authorizer.note_unknown(request, report_only=self._report_only)
+            if not self._report_only:
                 raise
             bearer = await self._known.find("")
-        return self._with_own_default(bearer)
-
-    def _with_own_default(self, bearer: Bearer) -> Bearer:
-        """Let this agent's `default_policy` count for its own methods."""
-        default = DEFAULTS[self._acl.default_policy]
-        return bearer if bearer.default is default else evolve_unchecked(bearer, default=default)
+        except AccessDisabled:  # it may have been turned off during this call
+            if await self.enforcement.is_enabled_now():
+                raise
+            return UNCHECKED
+        return bearer
 
     def _checked(self, request: Request, secret: str, bearer: Bearer) -> CheckedCaller:
         report = partial(self._authorizer.report, request)
-        caller = CheckedCaller(bearer, report_only=self._acl.report_only, report=report)
+        caller = CheckedCaller(bearer, report_only=self._report_only, report=report)
         caller.token, caller.agent = secret, self._name
         return caller

@@ -1,13 +1,13 @@
 """The work of servers for access control, besides checking calls.
 
-Each server whose settings enable it writes them to the log at its start, so that all servers decide
-alike. It is turned off only when gossip shows that no server has it enabled. The leader deletes
+The first server whose settings enable access control writes them to the log; later settings change
+nothing. Each server creates its configured management token if that is missing. The leader deletes
 expired tokens, or in a secondary data centre copies the rows of the primary one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from logging import INFO, WARNING
@@ -23,12 +23,17 @@ import quorum
 from catalog._callers import Caller
 from catalog._cluster.leader_task import RETRY_SECONDS, repeat_while_leading
 from catalog._cluster.membership import Membership
+from catalog._cluster.status import AgentStatus
 from catalog._log import log_event
+from catalog._members import AgentInfo
+from catalog._node.access.enforcement import EnforcementFollower
+from catalog._node.access.replication import Primary, Replication, ReplicationStatus
 from catalog._port.offers import CALLER_ADDRESS, AgentCall, call_of, offered
 from catalog._registry.access.authorizer import Authorizer
-from catalog._registry.access.part import Tokens
-from catalog._registry.access.values import DEFAULTS, AccessRows, Mode, Token
+from catalog._registry.access.part import OWN_CLUSTER, PRIMARY_CLUSTER, Tokens
+from catalog._registry.access.values import AccessRows, Enforcement, Mode, Token, mode_of
 from catalog._registry.calls import Reply
+from catalog._registry.indexes import Indexes
 from catalog._servers.options import ReadOptions
 from catalog._servers.servers import Servers
 from catalog.errors import (
@@ -37,15 +42,17 @@ from catalog.errors import (
     CatalogError,
     NoLeader,
     PermissionDenied,
+    ProtocolError,
     Refused,
 )
+from quorumkit._addresses import Address
+from quorumkit._cluster_ids import split_id
+from quorumkit._nursery import background_tasks
 
 RESET_FILE: Final = "acl-bootstrap-reset"
 """A file in the leader's data directory with the index of the last bootstrap allows another one."""
 MIRROR_SECONDS: Final = 60.0
 """The longest wait for a change in the primary data centre; then all rows are compared again."""
-MIRROR_ROWS_MAX: Final = 32
-"""The rows that one command copies. A policy can have some hundred kilobytes."""
 
 
 class AccessServer:
@@ -55,22 +62,18 @@ class AccessServer:
         self,
         membership: Membership,
         authorizer: Authorizer,
+        enforcement: EnforcementFollower,
         ask_elsewhere: Callable[[AgentCall], Awaitable[Any]],
     ) -> None:
-        config, acl = membership.config, membership.config.acl
-        self._config, self._authorizer, self._agents = config, authorizer, membership.agents
+        self._config, self._authorizer = membership.config, authorizer
+        self._agents, self._enforcement = membership.agents, enforcement
         self._operator, self._connections = membership.operator, membership.network.connections
         self._ask_elsewhere = ask_elsewhere
-        primary = "" if acl.primary_datacenter == config.datacenter else acl.primary_datacenter
-        self._mode = Mode(DEFAULTS[acl.default_policy], config.datacenter, acl.report_only, primary)
-        self._must_write, self._has_written = trio.Event(), trio.Event()
+        self._replication = Replication(authorizer)
+        self._is_set_up = trio.Event()
+        """Set once the log has the mode, and this server's management token."""
         self._servers: Servers | None = None
         """With the authority of this agent's server, while that runs."""
-
-    def set_report_only(self, *, enabled: bool) -> None:
-        """Let all servers switch between logging denials and enforcing them."""
-        self._mode = evolve(self._mode, report_only=enabled)
-        self._must_write.set()
 
     @offered(to_anyone=True, repeatable=False, any_datacenter=True)
     async def bootstrap(self, caller: Caller, secret: str = "", *, forward: bool = True) -> Token:
@@ -79,16 +82,26 @@ class AccessServer:
         Raises `PermissionDenied` if there was one: the message says how to reset this.
         """
         token = self._new_token(secret or str(uuid4()), "Bootstrap Token (Global Management)")
-        if self._config.acl.enabled and self._mode.primary:
-            call = call_of(AccessServer.bootstrap, (secret,), {}, "", self._mode.primary)
-            return cast("Token", await self._ask_elsewhere(call))
-        if forward:
-            peers = (await self._operator.peers(caller)).peers
-            leader = next((one.name for one in peers if one.leader), "")
-            if leader != self._config.name and (address := self._agents.servers.get(leader)):
-                call = call_of(AccessServer.bootstrap, (secret,), {"forward": False})
-                return cast("Token", await self._connections.send(address, call))
+        if primary := await self._primary():
+            call = call_of(AccessServer.bootstrap, (secret,), {}, "", primary)
+            token = await self._ask_elsewhere(call)
+            await self._enforcement.servers.with_token(token.secret).wait_copied(token.accessor)
+            return token
+        if forward and (leader := await self._other_leader(caller)):
+            call = call_of(AccessServer.bootstrap, (secret,), {"forward": False})
+            return cast("Token", await self._connections.send(leader, call))
         return await self._bootstrap_here(token)
+
+    @offered(to_anyone=True, any_datacenter=True)
+    async def replication(self, caller: Caller, *, forward: bool = True) -> ReplicationStatus:
+        """Return how far this data centre has copied the tokens of the primary one."""
+        if not (primary := await self._primary()):
+            return ReplicationStatus()
+        if forward and (leader := await self._other_leader(caller)):
+            with suppress(ProtocolError):  # a leader of 0.6 keeps no record
+                call = call_of(AccessServer.replication, (), {"forward": False})
+                return cast("ReplicationStatus", await self._connections.send(leader, call))
+        return evolve(self._replication.status, source=primary)
 
     @offered(to_anyone=True, servers_only=True, any_datacenter=True)
     async def export(self, _caller: Caller, after: int | None = None) -> Reply[AccessRows]:
@@ -104,23 +117,36 @@ class AccessServer:
         """Work for a server with its own authority. Call `serve` once it may serve users."""
         replica.attach(self._authorizer)
         tokens: quorum.Replica[Tokens] = replica.part(lambda registry: registry.tokens)
-        raft, self._servers = replica.server, servers
-        while_leading = partial(repeat_while_leading, raft, wait_change=self._agents.wait_change)
+        self._servers = servers
         try:
-            if not self._config.acl.enabled:
+            if not (self._enforcement.value.enabled or self._enforcement.is_in_doubt):
                 serve()
-                await while_leading(partial(self._turn_off, tokens))
-                return
+            await self._enforcement.wait_needed()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_retrying, partial(self._follow_mode, tokens, serve))
-                nursery.start_soon(_retrying, partial(self._write_mode, tokens))
-                if self._mode.primary:
-                    nursery.start_soon(while_leading, partial(self._mirror, tokens))
-                else:
-                    work = partial(_retrying, partial(self._delete_expired, tokens))
-                    nursery.start_soon(while_leading, work)
+                nursery.start_soon(_retrying, partial(self._serve_if_safe, tokens, serve))
+                await _retrying(partial(self._set_up, tokens))
+                self._is_set_up.set()
+                serve()
+                nursery.start_soon(_retrying, partial(self._note_own_cluster, tokens))
+                nursery.start_soon(_retrying, partial(self._follow_restores, replica, tokens))
+                await repeat_while_leading(
+                    replica.server, partial(self._lead, tokens), wait_change=trio.sleep_forever
+                )
         finally:
             self._servers = None
+
+    async def _primary(self) -> str:
+        """Return the other data centre that manages the tokens; empty if there is none."""
+        if self._enforcement.is_in_doubt:
+            await self._enforcement.confirm()
+        now = self._enforcement.value
+        return now.primary_datacenter if now.enabled else ""
+
+    async def _other_leader(self, caller: Caller) -> Address | None:
+        """Return the leader's address, unless this agent leads."""
+        peers = (await self._operator.peers(caller)).peers
+        leader = next((one.name for one in peers if one.leader), "")
+        return None if leader == self._config.name else self._agents.servers.get(leader)
 
     def _own(self) -> Servers:
         if self._servers is None:
@@ -132,12 +158,12 @@ class AccessServer:
 
     async def _bootstrap_here(self, token: Token) -> Token:
         servers, directory = self._own(), self._config.data_dir
-        if not self._config.acl.enabled:
+        if not self._enforcement.value.enabled:
             raise AccessDisabled(DISABLED)
         # The configured token counts as a bootstrap, and must not come second.
         with trio.move_on_after(self._config.hold):
-            await self._has_written.wait()
-        if not self._has_written.is_set():
+            await self._is_set_up.wait()
+        if not self._is_set_up.is_set():
             raise NoLeader("this server is still turning on access control: try again")
         path = directory and directory / RESET_FILE
         reset = None if path is None else await trio.to_thread.run_sync(_number, path)
@@ -153,33 +179,87 @@ class AccessServer:
         log_event(WARNING, "acl_bootstrapped", text, source=source, accessor=token.accessor)
         return created
 
-    async def _follow_mode(self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]) -> None:
-        async for mode in tokens.watch(Tokens.mode):
-            if mode is None:
-                self._must_write.set()
-            else:
+    # The start of a server.
+
+    async def _serve_if_safe(
+        self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]
+    ) -> None:
+        """Serve stale reads without a leader, unless the replica may be too old to check them."""
+        async for own in tokens.watch(Tokens.enforcement):
+            is_strictest = own.enabled and own.default_policy == "deny" and not own.report_only
+            is_expected = own == self._enforcement.value and not self._enforcement.is_in_doubt
+            if self._is_set_up.is_set() or is_strictest or is_expected:
                 serve()
+                return
 
-    async def _write_mode(self, tokens: quorum.Replica[Tokens]) -> None:
-        """Write this server's settings now, after a reload, and if they were turned off."""
-        secret = "" if self._mode.primary else self._config.acl.initial_management
-        while True:
-            self._must_write = trio.Event()
-            lacks = bool(secret) and await tokens.read(_lacks_token, quorum.caller_of(secret))
-            if lacks or await tokens.read(Tokens.mode) != self._mode:
-                initial = self._new_token(secret, "Initial Management Token") if lacks else None
-                await tokens.do(Tokens.set_mode, self._mode, initial)
-                log_event(INFO, "acl_mode", "the servers now use this one's access settings")
-            self._has_written.set()
-            await self._must_write.wait()
+    async def _set_up(self, tokens: quorum.Replica[Tokens]) -> None:
+        """Give a new cluster its first mode, and create the configured management token."""
+        configured, datacenter = self._enforcement.configured, self._config.datacenter
+        stored, present, written_in = await tokens.read(_mode_and_origin)
+        cluster_id = tokens.server.statistics().cluster_id
+        wanted = present
+        if stored is None or stored.datacenter != datacenter:
+            wanted = _stricter(configured, present)
+        elif split_id(cluster_id)[1] and written_in != cluster_id:
+            # A backup or a recovery may have brought back a mode that was tightened since.
+            wanted = _stricter(present, configured)
+        mode = mode_of(wanted, datacenter)
+        if wanted.enabled and (wanted != present or mode != stored):
+            await tokens.do(Tokens.set_mode, mode, None if mode.primary else self._initial_token())
+            text = "this server's settings have set access control to %(mode)s"
+            log_event(INFO, "acl_set_up", text, mode=str(wanted))
+        await self._create_initial_token(tokens)
 
-    async def _turn_off(self, tokens: quorum.Replica[Tokens]) -> float:
-        members = map(self._agents.known.get, tokens.server.statistics().members.everyone)
-        is_unwanted = all(one and not one.metadata.access_control for one in members)
-        if is_unwanted and await tokens.look(Tokens.mode) is not None:
-            await tokens.do(Tokens.set_mode, None)
-            log_event(WARNING, "acl_off", "access control is off, since no server has it enabled")
-        return inf
+    async def _note_own_cluster(self, tokens: quorum.Replica[Tokens]) -> None:
+        """Record that the mode was reviewed after the last recovery, so that this happens once."""
+        stored, _, written_in = await tokens.read(_mode_and_origin)
+        cluster_id = tokens.server.statistics().cluster_id
+        if stored is not None and split_id(cluster_id)[1] and written_in != cluster_id:
+            await self._own().do(Tokens.note_cluster, OWN_CLUSTER, cluster_id)
+
+    async def _follow_restores(
+        self, replica: quorum.Replica[Any], tokens: quorum.Replica[Tokens]
+    ) -> None:
+        indexes: quorum.Replica[Indexes] = replica.part(lambda registry: registry.indexes)
+        async for _ in indexes.watch(lambda it: it.floors.get("recovery")):
+            await self._create_initial_token(tokens)
+
+    def _initial_token(self) -> Token | None:
+        secret = self._config.acl.initial_management
+        return self._new_token(secret, "Initial Management Token") if secret else None
+
+    async def _create_initial_token(self, tokens: quorum.Replica[Tokens]) -> None:
+        if (token := self._initial_token()) is None:
+            return
+        is_due, last_bootstrap = await tokens.read(_lacks_token, quorum.caller_of(token.secret))
+        if is_due:
+            with suppress(Refused):  # another server was faster
+                await tokens.do(Tokens.bootstrap, token, last_bootstrap)
+
+    # The leader's work.
+
+    async def _lead(self, tokens: quorum.Replica[Tokens]) -> float:
+        """Do the work of a primary or a secondary data centre, until that role changes."""
+        sources = tokens.watch(_source_of_tokens)
+        name, followed = await anext(sources)
+        async with background_tasks() as nursery:
+            if name:
+                primary = Primary(name, partial(self._export_of, name), partial(self._id_of, name))
+                nursery.start_soon(self._replication.run, primary, self._own(), followed)
+            else:
+                nursery.start_soon(_retrying, partial(self._delete_expired, tokens))
+            await anext(sources)
+        return 0.0
+
+    async def _export_of(self, datacenter: str, after: int | None) -> Reply[AccessRows]:
+        call = call_of(AccessServer.export, (after,), {}, "", datacenter)
+        return cast("Reply[AccessRows]", await self._ask_elsewhere(call))
+
+    async def _id_of(self, datacenter: str) -> str:
+        info: AgentInfo = await self._ask_elsewhere(
+            call_of(AgentStatus.info, (), {}, "", datacenter)
+        )
+        return split_id(info.epoch or "")[0]
 
     async def _delete_expired(self, tokens: quorum.Replica[Tokens]) -> None:
         results, (expires, accessor) = tokens.watch(_first_to_expire), (inf, "")
@@ -191,47 +271,48 @@ class AccessServer:
                     await tokens.do(Tokens.delete_token, accessor)
                 expires = inf
 
-    async def _mirror(self, tokens: quorum.Replica[Tokens]) -> float:
-        """Copy each change of the primary data centre, for as long as that answers."""
-        after, primary = None, self._mode.primary
-        while True:
-            call = call_of(AccessServer.export, (after,), {}, "", primary)
-            theirs: Reply[AccessRows] = await self._ask_elsewhere(call)
-            ours = await tokens.read(Tokens.export, local=True)
-            for changes in _differences(ours.value, theirs.value):
-                await tokens.do(Tokens.mirror, changes)
-            after = theirs.index
 
-
-async def _retrying(work: Callable[[], Awaitable[None]]) -> float:
-    """Repeat some work after each error, until its server has stopped."""
+async def _retrying(work: Callable[[], Awaitable[None]]) -> None:
+    """Repeat some work until it succeeds."""
     while True:
         try:
-            await work()
+            return await work()
         except quorum.Stopped:
-            return inf
+            await trio.sleep_forever()  # until the server's tasks are cancelled
         except CatalogError:
             await trio.sleep(RETRY_SECONDS)
 
 
-def _lacks_token(tokens: Tokens, key: str) -> bool:
-    return key not in tokens.token_rows
+def _stricter(ours: Enforcement, other: Enforcement) -> Enforcement:
+    """Return `ours` with each setting of `other` that protects more."""
+    if not (ours.enabled and other.enabled):
+        return other if other.enabled else ours
+    return evolve(
+        ours,
+        default_policy="deny" if other.default_policy == "deny" else ours.default_policy,
+        report_only=ours.report_only and other.report_only,
+    )
+
+
+def _mode_and_origin(tokens: Tokens) -> tuple[Mode | None, Enforcement, str]:
+    stored = next(iter(tokens.modes.scan().values()), None)
+    return stored, tokens.enforcement(), tokens.cluster_ids.get(OWN_CLUSTER) or ""
+
+
+def _source_of_tokens(tokens: Tokens) -> tuple[str, str]:
+    return tokens.enforcement().primary_datacenter, tokens.cluster_ids.get(PRIMARY_CLUSTER) or ""
+
+
+def _lacks_token(tokens: Tokens, key: str) -> tuple[bool, int | None]:
+    """Return whether this data centre should have a token but lacks it, and the reset index."""
+    manages_tokens = len(tokens.modes) > 0 and not tokens.enforcement().primary_datacenter
+    return manages_tokens and key not in tokens.token_rows, tokens.bootstraps.get("")
 
 
 def _first_to_expire(tokens: Tokens) -> tuple[float, str]:
     rows = tokens.token_rows.scan().values()
     ends = [(one.expires, one.accessor) for one in rows if one.expires is not None]
     return min(ends, default=(inf, ""))
-
-
-def _differences(ours: AccessRows, theirs: AccessRows) -> Iterator[AccessRows]:
-    """Yield the changes that make the rows equal. No token comes before its policies."""
-    for table in ("policies", "roles", "tokens"):
-        old, new = getattr(ours, table), getattr(theirs, table)
-        keys = sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
-        for at in range(0, len(keys), MIRROR_ROWS_MAX):
-            rows = {key: new.get(key) for key in keys[at : at + MIRROR_ROWS_MAX]}
-            yield evolve(AccessRows({}, {}, {}), **{table: rows})
 
 
 def _number(path: Path) -> int | None:

@@ -11,7 +11,7 @@ values: they are equal on all agents that know the same, so a reader can wait at
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from hashlib import blake2b
 from logging import WARNING
@@ -54,7 +54,14 @@ MEMBERSHIP: Final = (rumor.Joined, rumor.Updated, rumor.Failed, rumor.Left)
 class GossipView:
     """The decoded records, with an index for each topic that readers can wait for."""
 
-    def __init__(self, config: AgentConfig, gossip: rumor.Agent, agents: KnownAgents) -> None:
+    def __init__(
+        self,
+        config: AgentConfig,
+        gossip: rumor.Agent,
+        agents: KnownAgents,
+        is_allowed: Callable[[str], bool],
+    ) -> None:
+        self._is_allowed = is_allowed
         self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
         """The instances by the name of their service in lower case."""
         self.indexes: dict[Topic, int] = {}
@@ -87,7 +94,7 @@ class GossipView:
         """Raise `ValueError` unless a service of this name may use gossip replication."""
         if name.lower() == SERVERS:
             raise ValueError(f"the service {name!r} lists the servers: choose another name")
-        if not self._config.acl.allows_gossip(name):
+        if not self._is_allowed(name):
             raise ValueError(
                 f"with access control, service {name!r} may use gossip replication only if "
                 f"acl.gossip_services names it on all agents"
@@ -147,6 +154,12 @@ class GossipView:
         self._refresh_members()
         for owner in (*self._by_node, *self._gossip.records(PREFIX)):
             self.refresh(owner)
+
+    def reconsider(self) -> None:
+        """Decode all records again, because other services may be allowed now."""
+        for held in self._by_node.values():
+            held.update({key: (b"", one) for key, (_, one) in held.items()})
+        self.refresh_all()
 
     def _refresh_members(self) -> None:
         if self.serverless:

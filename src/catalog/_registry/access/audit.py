@@ -127,7 +127,7 @@ def open_audit(config: AccessConfig) -> Iterator[Audit]:
 
     """
     path = config.audit_log
-    if not config.enabled or path is None:
+    if path is None:
         yield Audit()
         return
     try:

@@ -4,12 +4,12 @@ The built-in policies and the anonymous token are not stored until they are chan
 policies and roles that were deleted since are left out when a token is resolved.
 
 A secondary data centre has a copy of the primary one's rows, without secrets. It answers only
-`resolve`, and sends the callers of all other methods to the primary one.
+`resolve` and the methods about its own enforcement, and sends all other calls to the primary one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -26,17 +26,21 @@ from catalog._registry.access.values import (
     AccessRole,
     AccessRows,
     Bearer,
+    Enforcement,
     Identity,
     Mode,
     Policy,
     ResolvedToken,
     Token,
+    mode_of,
+    policy_named,
 )
 from catalog._registry.calls import Reply, caller, check_cas, now, reply, written
 from catalog._registry.indexes import index_of, note_change
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import DISABLED, IN_PRIMARY, NO_TOKEN, PermissionDenied, Refusal, Refused
 from quorum.batteries import Table
+from quorumkit._behaviours import COPIED_TOKENS_CAN_CHANGE, RESTORES_KEEP_PROTECTION
 
 Named = TypeVar("Named", Policy, AccessRole)
 
@@ -45,6 +49,13 @@ UNKNOWN_ACCESS: Final = "unknown token, policy or role"
 IS_BUILT_IN: Final = "built in"
 """The codes of refusals; the second means that a built-in row cannot be changed in this way."""
 
+OWN_CLUSTER: Final = "own"
+PRIMARY_CLUSTER: Final = "primary"
+"""The keys of `Tokens.cluster_ids`."""
+ANY_CLUSTER: Final = "*"
+"""Stands for the primary's cluster ID after `Tokens.accept_primary`, until the next copy."""
+
+_TURNED_OFF: Final = "off"
 _NOBODY: Final = quorum.caller_of("")
 _ANONYMOUS: Final = quorum.caller_of(ANONYMOUS.secret)
 _UNATTACHED: Final = Authorizer()
@@ -68,11 +79,25 @@ class Tokens:
     policy_rows: Table[str, Policy] = Factory(Table)
     role_rows: Table[str, AccessRole] = Factory(Table)
     modes: Table[str, Mode] = Factory(Table)
-    """It has one row while access control is on."""
+    """Its one row has the key "" while access control is on, and "off" once it was turned off."""
     bootstraps: Table[str, int] = Factory(Table)
     """Its one row is the index of the last bootstrap."""
+    cluster_ids: Table[str, str] = Factory(Table)
+    """The clusters from which the mode and the copied tokens came, to notice a rebuilt one."""
 
     # Queries.
+
+    @needs()
+    def enforcement(self) -> Enforcement:
+        """Return whether and how this data centre enforces tokens. Anyone may ask."""
+        if (mode := self._stored_mode()) is None:
+            return Enforcement()
+        return Enforcement(
+            enabled="" in self.modes,
+            default_policy=policy_named(mode.default),
+            report_only=mode.report_only,
+            primary_datacenter=mode.primary,
+        )
 
     @needs(_READ_ACL)
     def tokens(self, accessor: str = "") -> Reply[tuple[Token, ...]]:
@@ -118,12 +143,44 @@ class Tokens:
 
     @needs(MANAGE)
     @quorum.command
+    def set_enforcement(self, enforcement: Enforcement) -> int:
+        """Change how all agents of this data centre enforce tokens.
+
+        Tokens and policies stay while access control is off, and then anyone may turn it on again.
+        A cluster that has never had it raises `AccessDisabled`: enable it in a server's settings.
+        """
+        if (old := self._stored_mode()) is None:
+            raise Refused(DISABLED)
+        new = mode_of(enforcement, old.datacenter)
+        _replace(self.modes, {"": None, _TURNED_OFF: None})
+        self.modes.put("" if enforcement.enabled else _TURNED_OFF, new)
+        if new.primary != old.primary:
+            self.cluster_ids.pop(PRIMARY_CLUSTER)
+            if old.primary:  # the bootstrap took place there
+                self.bootstraps.put("", now().index)
+        return now().index
+
+    @needs(MANAGE)
+    @quorum.command
+    def accept_primary(self) -> int:
+        """Let this secondary data centre copy a rebuilt primary, and delete the tokens it lacks."""
+        if not self.enforcement().primary_datacenter:
+            raise Refused("this data centre copies no tokens: run this in a secondary one")
+        self.cluster_ids.put(PRIMARY_CLUSTER, ANY_CLUSTER)
+        return now().index
+
+    @needs(MANAGE)
+    @quorum.command
     def set_token(self, token: Token, cas: int | None = None) -> int:
         """Add a token, or replace the one with its accessor ID, but not its secret or expiry."""
         old, key = self._token(token.accessor), quorum.caller_of(token.secret)
         check_cas(cas, old, "token %r", token.accessor)
         if (self._by_hash(key) or token).accessor != token.accessor:
             raise Refused("the secret is in use: choose another one", Refusal.ID_TAKEN)
+        if old is not None and old.secret == HIDDEN and COPIED_TOKENS_CAN_CHANGE.is_active():
+            # It was copied from a former primary data centre, so only the hash is known here.
+            token = evolve_unchecked(token, secret=HIDDEN)
+            (key,) = self.token_rows.where("accessor", token.accessor)
         fixed = ("secret", "expires", "local")
         if old is not None and any(getattr(old, one) != getattr(token, one) for one in fixed):
             raise Refused(
@@ -198,23 +255,23 @@ class Tokens:
     @needs(_only_servers)
     @quorum.command
     def set_mode(self, mode: Mode | None, initial: Token | None = None) -> None:
-        """Turn access control on or off, and add the configured management token if it is new."""
-        _replace(self.modes, {"": mode})
+        """Store the first mode, and add the configured management token if it is new."""
+        _replace(self.modes, {"": mode, _TURNED_OFF: None})
         if initial is not None and self._by_hash(quorum.caller_of(initial.secret)) is None:
             self.bootstrap(initial, self.bootstraps.get(""))
 
     @needs(_only_servers)
     def check_bootstrap(self, reset: int | None) -> None:
         """Raise `Refused` if there was a bootstrap, unless `reset` is its index."""
-        if (last := self.bootstraps.get("")) and reset != last:
-            text = f"ACL bootstrap no longer allowed (reset index: {last})"
-            raise Refused(text, Refusal.CONFLICT)
+        # A promotion or a restore by 0.6 has left tokens without a record of their bootstrap.
+        indexes = (one.create_index for one in self._created_tokens())
+        _check_reset(self.bootstraps.get("") or min(indexes, default=None), reset)
 
     @needs(_only_servers)
     @quorum.command
     def bootstrap(self, token: Token, reset: int | None = None) -> Token:
         """Add a token that may do everything, and return it; see `check_bootstrap`."""
-        self.check_bootstrap(reset)
+        _check_reset(self.bootstraps.get(""), reset)
         self.set_token(evolve_unchecked(token, policies=(MANAGEMENT.id,)), cas=0)
         self.bootstraps.put("", now().index)
         return self.token_rows[quorum.caller_of(token.secret)]
@@ -238,16 +295,25 @@ class Tokens:
         _replace(self.policy_rows, changes.policies)
         _replace(self.role_rows, changes.roles)
 
+    @needs(_only_servers)
+    @quorum.command
+    def note_cluster(self, which: str, cluster_id: str) -> None:
+        """Write a row of `cluster_ids`."""
+        self.cluster_ids.put(which, cluster_id)
+
     # The checks of `BaseRegistry`.
 
     def _check(self, call: quorum.Call, wanted: Callable[[], list[Need]]) -> None:
         """Raise `PermissionDenied` unless the caller has the permissions that a call needs."""
+        if call.method is Tokens.enforcement:  # agents ask before they can check any token
+            return
         is_about_tokens = call.path[:1] == ("tokens",)
         if (mode := self._mode_to_check()) is None:
-            if is_about_tokens:
+            turns_on = call.method is Tokens.set_enforcement and _TURNED_OFF in self.modes
+            if is_about_tokens and not turns_on:
                 raise PermissionDenied(DISABLED)
             return
-        if is_about_tokens and mode.primary and call.method is not Tokens.resolve:
+        if is_about_tokens and mode.primary and call.method not in _ANSWERED_BY_SECONDARIES:
             if call.method is Tokens.set_token and call.arguments["token"].local:
                 raise PermissionDenied(f"local tokens exist only in {mode.primary}")
             raise PermissionDenied(f"{IN_PRIMARY}{mode.primary}")
@@ -283,7 +349,8 @@ class Tokens:
         return CheckedCaller(bearer, report_only=mode.report_only)
 
     def _mode_to_check(self) -> Mode | None:
-        if (mode := self.modes.get("")) is None and _authorizer().is_enabled:
+        mode = self.modes.get("")
+        if mode is None and _authorizer().is_enabled and _TURNED_OFF not in self.modes:
             raise PermissionDenied("this server is still turning on access control: try again")
         return mode
 
@@ -299,6 +366,13 @@ class Tokens:
         return CheckedCaller(bearer, report_only=mode.report_only, report=report)
 
     # The rows, together with the built-in ones.
+
+    def _stored_mode(self) -> Mode | None:
+        """Return the mode, even if it is turned off; `None` if the cluster has never had one."""
+        return self.modes.get("") or self.modes.get(_TURNED_OFF)
+
+    def _created_tokens(self) -> Iterator[Token]:
+        return (one for key, one in self.token_rows.scan().items() if key != _ANONYMOUS)
 
     def _by_hash(self, key: str) -> Token | None:
         if key in (_NOBODY, _ANONYMOUS):
@@ -350,6 +424,32 @@ class Tokens:
             "ACL system must be bootstrapped before making any requests that require "
             f"authorization: {NO_TOKEN}"
         )
+
+
+_ANSWERED_BY_SECONDARIES: Final = (Tokens.resolve, Tokens.set_enforcement, Tokens.accept_primary)
+
+
+def keep_protection(present: Tokens, restored: Tokens) -> None:
+    """Carry over into the tokens of a backup what a restore must not replace.
+
+    The mode stays, and so does a closed bootstrap. The tokens, policies and roles stay if the
+    backup has no tokens, or if they are a copy, which only the primary data centre may change.
+    """
+    restored.modes = present.modes
+    if not RESTORES_KEEP_PROTECTION.is_active():
+        return
+    restored.cluster_ids = present.cluster_ids
+    if "" in present.bootstraps:
+        restored.bootstraps = present.bootstraps
+    if present.enforcement().primary_datacenter or not any(restored._created_tokens()):  # noqa: SLF001 - of this module
+        restored.token_rows, restored.policy_rows = present.token_rows, present.policy_rows
+        restored.role_rows = present.role_rows
+
+
+def _check_reset(last_bootstrap: int | None, reset: int | None) -> None:
+    if last_bootstrap and reset != last_bootstrap:
+        text = f"ACL bootstrap no longer allowed (reset index: {last_bootstrap})"
+        raise Refused(text, Refusal.CONFLICT)
 
 
 def _authorizer() -> Authorizer:

@@ -15,6 +15,7 @@ from attrs import Attribute, field, frozen
 from attrs.validators import in_, instance_of, optional
 
 from catalog._callers import HIDDEN, WRITE, Access, Caller, Need
+from catalog._config.access import AccessConfig
 from catalog._registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog._unchecked import evolve_unchecked
 from catalog.limits import check_name, check_names, check_number, check_text, clip, seconds, strings
@@ -216,9 +217,48 @@ class Bearer(Immutable):
     """See `Token.expires`."""
 
 
+@frozen(kw_only=True)
+class Enforcement:
+    """Whether and how a data centre enforces tokens. The fields are those of `AccessConfig`."""
+
+    enabled: bool = field(default=False, validator=instance_of(bool))
+    default_policy: str = field(default="allow", validator=in_(tuple(DEFAULTS)))
+    report_only: bool = field(default=False, validator=instance_of(bool))
+    primary_datacenter: str = field(default="", validator=check_text)
+    """The data centre whose tokens this one copies; empty if it manages its own."""
+
+    def __str__(self) -> str:
+        if not self.enabled:
+            return "off"
+        source = f", tokens from {self.primary_datacenter}" if self.primary_datacenter else ""
+        mode = "report-only" if self.report_only else "enforced"
+        return f"{mode} (default {self.default_policy}{source})"
+
+
+def configured_enforcement(acl: AccessConfig, datacenter: str) -> Enforcement:
+    """Return what the `[acl]` table of an agent in this data centre asks for."""
+    return Enforcement(
+        enabled=acl.enabled,
+        default_policy=acl.default_policy,
+        report_only=acl.report_only,
+        primary_datacenter="" if acl.primary_datacenter == datacenter else acl.primary_datacenter,
+    )
+
+
+def policy_named(default: Access) -> str:
+    """Return the `default_policy` that gives this access."""
+    return "deny" if default is Access.DENY else "allow"
+
+
+def mode_of(enforcement: Enforcement, datacenter: str) -> Mode:
+    """Return the row that stores these settings in a data centre."""
+    primary = "" if enforcement.primary_datacenter == datacenter else enforcement.primary_datacenter
+    return Mode(DEFAULTS[enforcement.default_policy], datacenter, enforcement.report_only, primary)
+
+
 @frozen
 class Mode:
-    """The settings by which all servers of a data centre decide; see `AccessConfig`."""
+    """The stored form of `Enforcement`."""
 
     default: Access
     datacenter: str

@@ -29,7 +29,7 @@ from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
 from catalog._node.route import HomeRoute
 from catalog._registry.access.part import Tokens
-from catalog._registry.access.values import AccessRole, AccessRows, Mode, Policy, Token
+from catalog._registry.access.values import AccessRole, AccessRows, Enforcement, Mode, Policy, Token
 from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinate, Coordinates
 from catalog._registry.indexes import Indexes
@@ -171,13 +171,14 @@ STEPS: dict[str, list[Any]] = {
 WAITING = ReadOptions(after=1, wait=0.01)
 CALLS: dict[str, list[Case]] = {
     OPEN: [case(AgentStatus.info), case(AgentStatus.ready), case(Operator.peers),
-           case(Wan.datacenters), case(AgentControl.servers), case(HomeRoute.diagnose)],
+           case(Wan.datacenters), case(AgentControl.servers), case(HomeRoute.diagnose),
+           case(Tokens.enforcement), case(AccessServer.replication)],
     NOBODY: [
         case(AccessServer.bootstrap), case(Tokens.mode), case(Tokens.export),
         case(Tokens.set_mode, None), case(Tokens.set_mode, Mode(Access.WRITE, "dc1")),
         case(Tokens.check_bootstrap, None), case(Tokens.bootstrap, Token(ID, "x"), 1),
         case(Tokens.mirror, AccessRows({}, {OTHER: None}, {})),
-        case(Registrar.withdraw, "mine", "1")],
+        case(Tokens.note_cluster, "own", "x"), case(Registrar.withdraw, "mine", "1")],
     "": [
         case(Membership.members), case(Lookups.lookup, "sv-a"), case(Lookups.services),
         case(Lookups.lookup, "sv-ab", ReadOptions(max_age=60)), case(Lookups.nodes),
@@ -234,6 +235,7 @@ CALLS: dict[str, list[Case]] = {
         case(Tokens.set_token, Token(ID, "x")), case(Tokens.delete_token, ID),
         case(Tokens.set_policy, Policy(ID, "new")), case(Tokens.delete_policy, ID),
         case(Tokens.set_role, AccessRole(ID, "new")), case(Tokens.delete_role, ID),
+        case(Tokens.set_enforcement, Enforcement()), case(Tokens.accept_primary),
         case(Holders.renew, ID), case(Holders.release, ID),  # there is no such hold
         case(BaseRegistry.check_operator), case(Services.read_node, "node-x"),
         case(Services.read_instance, "node-x", "one"), case(Services.read_check, "node-x", "own")],
@@ -247,5 +249,5 @@ FOR_SERVERS = [
 ]
 """Calls that need no token, but the certificate of a server."""
 
-DISRUPTIVE = ("AgentControl.leave(", "Registrar.hold(", "Services.read_")
-"""Calls that are only made when they must be denied: they end the agent, wait, or do not filter."""
+DISRUPTIVE = ("AgentControl.leave(", "Registrar.hold(", "Services.read_", "Tokens.set_enforcement(")
+"""Calls that are only made when they must be denied: they end something, wait, or do not filter."""

@@ -51,13 +51,14 @@ async def test_tokens_decide_who_registers_and_who_reads(agent, agents, acl, mak
 
 
 async def test_only_the_configured_names_are_accepted_from_gossip(agent, agents, eventually):
-    """An agent that checks no tokens cannot add instances to any other service."""
+    """An agent with a more generous list cannot add instances to any other service."""
     root, database = agent.with_token(ROOT), Service("db", replication="gossip")
     with pytest.raises(ValueError, match="gossip_services"):
         await root.register(database)
-    unchecked = await agents.start("c", join=[agent.address])
-    await unchecked.register(database)
-    await unchecked.register(WEB)
+    generous = AccessConfig(gossip_services=["*"])
+    other = (await agents.start("c", join=[agent.address], acl=generous)).with_token(ROOT)
+    await other.register(database)
+    await other.register(WEB)
 
     async def has_arrived():
         return bool((await root.lookup("web")).instances)

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 from uuid import uuid4
 
 import attrs
@@ -40,6 +40,7 @@ acl = App(
     help_epilogue="""\
 ```
 catalog acl bootstrap                     create the first token
+catalog acl mode enforce                  deny what no rule allows, on all agents
 catalog acl set-policy ops ops.hcl        create or replace a policy
 catalog acl create --service web          create a token for the service web
 catalog acl explain key write app/config  may this token do it, and why?
@@ -262,6 +263,45 @@ async def delete_role(name: Name, /, *, via: Local = LOCAL) -> None:
 
 
 @acl.command
+async def mode(
+    mode: Literal["enforce", "report-only", "off"] | None = None,
+    /,
+    *,
+    default_policy: Literal["allow", "deny"] | None = None,
+    primary: Name = "",
+    via: Local = LOCAL,
+) -> None:
+    """Show or change how all agents of this data centre enforce tokens.
+
+    Args:
+        default_policy: The decision when no rule matches.
+        primary: The data centre that manages the tokens. This one's own name promotes it; any
+            other name replaces its tokens with a copy of that one's.
+
+    """
+    changes: dict[str, Any] = {}
+    if mode is not None:
+        changes |= {"enabled": mode != "off", "report_only": mode == "report-only"}
+    if default_policy is not None:
+        changes["default_policy"] = default_policy
+    if primary:
+        changes["primary_datacenter"] = primary
+    async with via.connect() as client:
+        if changes:
+            wanted = attrs.evolve(await client.read(Tokens.enforcement), **changes)
+            await client.do(Tokens.set_enforcement, wanted)
+        enforcement = await client.read(Tokens.enforcement)
+    via.show(attrs.asdict(enforcement), f"access control is {enforcement}")
+
+
+@acl.command
+async def accept_primary(*, via: Local = LOCAL) -> None:
+    """Copy the tokens of a rebuilt primary data centre, and delete those that it lacks."""
+    async with via.connect() as client:
+        await client.do(Tokens.accept_primary)
+
+
+@acl.command
 async def agent_token(
     purpose: Literal["default", "agent", "dns", "agent_recovery"],
     secret: Input,
@@ -361,5 +401,5 @@ def _show_rules(token: Token, bearer: Bearer, via: Local) -> None:
         [{"rule": rule, "policy": policy} for rule, policy in rows],
         f"token {token.accessor} {token.description}".rstrip(),
         Table(("rule", "policy"), rows),
-        "Where no rule matches, the agents' default_policy decides.",
+        "Where no rule matches, the default policy decides; see `catalog acl mode`.",
     )

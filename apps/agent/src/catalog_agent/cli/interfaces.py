@@ -117,5 +117,5 @@ def _to_require_tokens(acl: AccessConfig) -> str:
     if not acl.enabled or acl.default_policy != "deny":
         return 'set enabled = true and default_policy = "deny" in [acl]'
     if acl.report_only:
-        return "set report_only = false in [acl]"
+        return "run `catalog acl mode enforce`, and set report_only = false in [acl]"
     return "remove the token default from [acl]" if acl.default else ""

@@ -19,6 +19,8 @@ log = logging.getLogger("catalog")
 RETRY_SECONDS = 5.0
 AT_START = ("encrypt", "encrypt_wan", "join", "retry_join", "bootstrap_expect")
 """Settings that only matter while an agent starts, so a change needs no restart."""
+FIRST_VALUES = ("default_policy", "report_only", "primary_datacenter", "enabled")
+"""Settings of `[acl]` that only matter until a cluster has access control."""
 
 
 class Configured:
@@ -83,14 +85,12 @@ class Configured:
             if new.log_level != old.log_level:
                 logging.getLogger().setLevel(new.log_level.upper())
                 lines.append(f"log_level is {new.log_level}")
-            acl, wanted = old.config.acl, new.config.acl
-            if acl.enabled and wanted.enabled and acl.report_only != wanted.report_only:
-                self._access.set_report_only(enabled=wanted.report_only)
-                self._agent.node.access_server.set_report_only(enabled=wanted.report_only)
-                acl = evolve(acl, report_only=wanted.report_only)
+            if warning := self._access.enforcement.reconfigure(new.config.acl):
+                lines.append(warning)
+            if self._access.enforcement.value.enabled:  # a restart would not apply these either
+                first_values = {name: getattr(new.config.acl, name) for name in FIRST_VALUES}
+                acl = evolve(old.config.acl, **first_values)
                 old = evolve(old, config=evolve(old.config, acl=acl))
-                lines.append(f"access rules are {'not ' if acl.report_only else ''}enforced")
-                log.info("%s", lines[-1])
             gone = {one.id for one in old.services} - {one.id for one in new.services}
             lines += [await self._deregister(service_id) for service_id in gone]
             self._settings = evolve(old, **{name: getattr(new, name) for name in RELOADED})

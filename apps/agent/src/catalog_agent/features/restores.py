@@ -29,6 +29,7 @@ from catalog.lowlevel import (
     Timers,
     Tombstone,
     evolve_unchecked,
+    keep_protection,
 )
 from catalog.parts import Keys, announce, note_change, now, registry
 from quorum.backup import Backup
@@ -43,7 +44,7 @@ RESTORE_BYTES_MAX: Final = 1024 * 1024 * 1024
 ABANDONED_SECONDS: Final = 30.0
 """The chunks are dropped if no further one comes for this time."""
 KEPT: Final = ("history", "restores")
-"""The parts that are about this cluster, and stay. So does the mode of access control."""
+"""The parts that are about this cluster, and stay. See also `keep_protection`."""
 MALFORMED: Final = "malformed"
 """The code of all refusals."""
 
@@ -128,7 +129,7 @@ def _replace(whole: Any, new: Any, shift: float) -> None:
     for session in new.sessions.rows:
         new.sessions.renew(session)
     _continue_locks(new.keys, whole.keys)
-    new.tokens.modes = whole.tokens.modes
+    keep_protection(whole.tokens, new.tokens)
     old = {name: getattr(whole, name) for name in (*names, *KEPT)}
     for name, part in old.items():
         setattr(whole, name, copy(part) if name in KEPT else getattr(new, name))

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Final
 
+from catalog.operator import ReplicationStatus
 from catalog.parts import AccessRole, Identity, Policy, Token
 from catalog_agent.http.bodies import Fields
 from catalog_agent.http.errors import HttpError
@@ -19,6 +20,7 @@ from catalog_agent.http.to_json import Json
 
 TEMPLATES: Final = {"builtin/service": "service", "builtin/node": "node"}
 """The kinds of identities by the name of the template."""
+NEVER: Final = "0001-01-01T00:00:00Z"
 
 
 def token_json(one: Token, names: dict[str, str]) -> Json:
@@ -56,6 +58,25 @@ def policy_json(one: Policy, *, rules: bool = True) -> Json:
     if one.datacenters:
         body["Datacenters"] = list(one.datacenters)
     return {name: value for name, value in _stored(body, one).items() if rules or name != "Rules"}
+
+
+def replication_json(status: ReplicationStatus) -> Json:
+    """Return the state of replication. Policies, roles and tokens are copied together."""
+    success, error = (
+        NEVER if one is None else _time(one) for one in (status.last_success, status.last_error)
+    )
+    return {
+        "Enabled": bool(status.source),
+        "Running": status.running,
+        "SourceDatacenter": status.source,
+        "ReplicationType": "tokens" if status.source else "",
+        "ReplicatedIndex": status.index,
+        "ReplicatedRoleIndex": status.index,
+        "ReplicatedTokenIndex": status.index,
+        "LastSuccess": success,
+        "LastError": error,
+        "LastErrorMessage": status.last_error_message,
+    }
 
 
 def _stored(body: Json, one: Token | AccessRole | Policy) -> Json:

@@ -26,6 +26,7 @@ from catalog_agent.http.acl_json import (
     identities_of,
     links_of,
     policy_json,
+    replication_json,
     role_json,
     seconds_of,
     token_json,
@@ -106,7 +107,7 @@ async def token(call: HttpRequest) -> Response:
         body |= {
             "ExpandedPolicies": [policy_json(one) for one in resolved.policies],
             "ExpandedRoles": [role_json(one, _names(resolved)) for one in resolved.roles],
-            "AgentACLDefaultPolicy": call.site.default_policy,
+            "AgentACLDefaultPolicy": call.site.policy,
             "AgentACLDownPolicy": "extend-cache",
         }
     return call.json(body, headers=headers)
@@ -206,22 +207,9 @@ def _names(resolved: ResolvedToken) -> dict[str, str]:
 
 
 async def replication(call: HttpRequest) -> Response:
-    """Say that nothing is replicated: other data centres ask the primary one."""
+    """Say how far this data centre has copied the tokens of the primary one."""
     await call.catalog.read(Tokens.resolve)  # fails if access control is disabled
-    return call.json(
-        {
-            "Enabled": False,
-            "Running": False,
-            "SourceDatacenter": "",
-            "ReplicationType": "",
-            "ReplicatedIndex": 0,
-            "ReplicatedRoleIndex": 0,
-            "ReplicatedTokenIndex": 0,
-            "LastSuccess": "0001-01-01T00:00:00Z",
-            "LastError": "0001-01-01T00:00:00Z",
-            "LastErrorMessage": "",
-        }
-    )
+    return call.json(replication_json(await call.catalog.call(AccessServer.replication)))
 
 
 async def login(call: HttpRequest) -> NoReturn:

@@ -229,7 +229,6 @@ class App:
         ]
         """For each group of `_paths`: the handlers, its name, and whether it concerns the agent."""
         self._parsed = lru_cache(PARSED_MAX)(self._parse)
-        self._policy = site.default_policy.encode()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Respond to a request."""
@@ -299,7 +298,7 @@ class App:
         await self._finished(response, scope)(scope, call.receive, send)
 
     def _finished(self, response: Response, scope: Scope) -> Response:
-        response.headers[b"x-consul-default-acl-policy"] = self._policy
+        response.headers[b"x-consul-default-acl-policy"] = self._site.policy.encode()
         log.debug("http: %s %s: %s", scope["method"], scope["path"], response.status)
         return response
 

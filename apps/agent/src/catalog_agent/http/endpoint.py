@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 from attrs import define, field, frozen
 
-from catalog import Catalog
+from catalog import Agent, Catalog
 from catalog.limits import check_optional_name
 from catalog_agent.http.encodings import Encodings
 from catalog_agent.http.errors import HttpError
@@ -25,7 +25,7 @@ class Site:
     """The name of the agent and of its node."""
     datacenter: str
     default_policy: str = "allow"
-    """See `AccessConfig.default_policy`; every response has it as a header."""
+    """The value of `policy` unless `catalog` is an agent whose cluster has access control."""
     random: Random = field(factory=Random)
     ui: bool = False
     """True if the web page is served."""
@@ -33,6 +33,15 @@ class Site:
     dns_address: tuple[str, int] | None = None
     """The host and port of the DNS interface, if there is one."""
     encodings: Encodings = field(factory=Encodings, init=False, eq=False, repr=False)
+
+    @property
+    def policy(self) -> str:
+        """The cluster's present default policy; every response has it as a header."""
+        if isinstance(self.catalog, Agent):
+            enforcement = self.catalog.node.access.enforcement.value
+            if enforcement.enabled:
+                return enforcement.default_policy
+        return self.default_policy
 
     def catalog_for(self, options: Options) -> Catalog:
         """Return the catalog with the token and the data centre of a request."""

@@ -1,0 +1,165 @@
+"""How an agent learns whether its cluster enforces tokens.
+
+The replicated state is the only source of truth. An agent watches it, and saves the last value in
+`data_dir/enforcement.json`, for a restart during an outage.
+
+Servers advertise in gossip that access control is on. That is only a hint, which never turns
+anything off: it tells an agent without `[acl]` that it must ask the servers before it answers
+anyone. So a cluster without access control pays for no watch, and waits for no server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from logging import INFO, WARNING
+from math import inf
+from typing import Final
+
+import trio
+from attrs import evolve
+
+import rumor
+from catalog._cluster.leader_task import RETRY_SECONDS
+from catalog._cluster.membership import Membership
+from catalog._config.access import AccessConfig
+from catalog._config.saved_files import SavedFile
+from catalog._log import log_event
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Enforcement, configured_enforcement, policy_named
+from catalog._registry.indexes import Indexes
+from catalog._servers.servers import Servers
+from catalog.errors import AccessDisabled, CatalogError, ProtocolError, StartError, TokenNotFound
+
+FILE: Final = "enforcement.json"
+OLD_SERVER_SECONDS: Final = 10.0
+"""The interval at which an agent polls a server of 0.6, which has no query to watch."""
+UNKNOWN_SECRET: Final = "asks-whether-tokens-are-enforced"  # noqa: S105 - no token has it
+
+
+class EnforcementFollower:
+    """One agent's copy of `Tokens.enforcement`."""
+
+    def __init__(self, membership: Membership, servers: Servers) -> None:
+        config = self._config = membership.config
+        self._gossip, self._agents = membership.gossip, membership.agents
+        self.servers = servers.with_token("")
+        self.configured = configured_enforcement(config.acl, config.datacenter)
+        """The first value, which counts only in a cluster that has never had access control."""
+        self._file = SavedFile(config.data_dir, FILE, Enforcement, "delete it")
+        self._saved: Enforcement | None = None
+        if not config.serverless:
+            with suppress(StartError):  # without the file, the agent asks before it answers
+                self._saved = self._file.load()
+        self.value = self._saved or self.configured
+        self.on_change: list[Callable[[], None]] = []
+        self._is_confirmed = False
+        """True once the servers have answered this process."""
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """True if `value` is only a guess, in a cluster that may have access control."""
+        if self._is_confirmed or (self._saved is not None and self._saved.enabled):
+            return False
+        return self.value.enabled or self._agents.advertise_access_control
+
+    async def confirm(self) -> None:
+        """Ask the servers, unless they have answered before; raise `Unavailable` if none does."""
+        if not self._is_confirmed:
+            found = await self._ask()
+            if not self._is_confirmed:  # otherwise the watch may have a newer value
+                self._adopt(found)
+
+    async def is_enabled_now(self) -> bool:
+        """Ask the leader whether access control is on; the watch may not have heard yet."""
+        try:
+            await self.servers.read(Tokens.resolve)
+        except AccessDisabled:
+            return False
+        return True
+
+    async def wait_needed(self) -> None:
+        """Wait until there is any sign that the cluster has access control."""
+        while not (self.value.enabled or self._saved or self._is_confirmed or self.is_in_doubt):
+            await self._agents.wait_change()
+
+    async def run(self) -> None:
+        """Follow the servers until cancelled."""
+        await self.wait_needed()
+        while True:
+            try:
+                await self._follow()
+            except CatalogError:
+                await trio.sleep(RETRY_SECONDS)
+
+    def reconfigure(self, acl: AccessConfig) -> str:
+        """Take note of a reloaded file. Return how it disagrees with the cluster, if it does."""
+        self.configured = configured_enforcement(acl, self._config.datacenter)
+        return self._warn_of_disagreement()
+
+    async def _follow(self) -> None:
+        with suppress(ProtocolError):  # the server runs 0.6
+            async for value in self.servers.watch(Tokens.enforcement):
+                await self._record(value)
+        await self._record(await self._ask())
+        await trio.sleep(OLD_SERVER_SECONDS)
+
+    async def _ask(self) -> Enforcement:
+        try:
+            found, age = await self.servers.look_with_age(Tokens.enforcement)
+            # A server that has not caught up since its start may have a value from long ago.
+            return found if age < inf else await self.servers.read(Tokens.enforcement)
+        except ProtocolError:
+            return await self._ask_old_server()
+
+    async def _ask_old_server(self) -> Enforcement:
+        """Infer the value from how a server of 0.6 treats anonymous and unknown callers."""
+        try:
+            anonymous = await self.servers.read(Tokens.resolve)
+        except AccessDisabled:
+            return Enforcement()
+        enforced = evolve(
+            self.value,
+            enabled=True,
+            default_policy=policy_named(anonymous.default),
+            report_only=False,
+        )
+        try:
+            await self.servers.with_token(UNKNOWN_SECRET).read(Indexes.latest)
+        except TokenNotFound:
+            return enforced
+        return evolve(enforced, report_only=True)
+
+    def _adopt(self, value: Enforcement) -> None:
+        if self._is_confirmed and value == self.value:
+            return
+        self.value, self._is_confirmed = value, True
+        log_event(INFO, "acl_mode", "access control: %(mode)s", mode=str(value))
+        self._warn_of_disagreement()
+        for notify in self.on_change:
+            notify()
+
+    async def _record(self, value: Enforcement) -> None:
+        """Adopt a value, save it, and advertise it if this is a server."""
+        self._adopt(value)
+        if value != self._saved and await self._file.try_to_save(value):
+            self._saved = value
+        self._agents.read()
+        me = self._agents.me
+        if me.server and me.alive and me.metadata.access_control != value.enabled:
+            with suppress(rumor.AgentClosed):
+                await self._gossip.set_meta(
+                    evolve(me.metadata, access_control=value.enabled).to_meta()
+                )
+
+    def _warn_of_disagreement(self) -> str:
+        ours, theirs = self.configured, self.value
+        if not self._is_confirmed or ours == theirs or not (ours.enabled or theirs.enabled):
+            return ""
+        text = (
+            f"this agent follows its cluster, where access control is {theirs}, although its "
+            f"configuration says {ours}. Change the cluster with `catalog acl mode` "
+            f"(Tokens.set_enforcement), or correct [acl]"
+        )
+        log_event(WARNING, "acl_disagrees", "%(reason)s", reason=text)
+        return text

@@ -1,0 +1,135 @@
+"""Copies the primary data centre's tokens, policies and roles into a secondary one.
+
+A primary that has lost its disks comes back as a new cluster, whose tables are empty until a backup
+is restored. The copy may then be the last one, and applications depend on it. So replication pauses
+while it would delete tokens on behalf of another cluster than before. It resumes when that cluster
+has all of them, or when an operator calls `Tokens.accept_primary`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from logging import WARNING
+from typing import Final, NoReturn
+
+from attrs import evolve, frozen
+
+from catalog._log import log_event
+from catalog._registry.access.authorizer import Authorizer
+from catalog._registry.access.part import ANY_CLUSTER, PRIMARY_CLUSTER, Tokens
+from catalog._registry.access.values import ANONYMOUS, AccessRows, Token
+from catalog._registry.calls import Reply
+from catalog._servers.servers import Servers
+from catalog.errors import CatalogError, ProtocolError
+from quorumkit._errors import reason_of
+
+ROWS_MAX: Final = 32
+"""The maximum number of rows that one command copies. A policy can have some hundred kilobytes."""
+
+
+@frozen
+class ReplicationStatus:
+    """The state of token replication in a data centre. Times are seconds since the epoch."""
+
+    source: str = ""
+    """The primary data centre; empty if this one manages its own tokens."""
+    running: bool = False
+    """True if the last attempt has succeeded."""
+    index: int = 0
+    """The primary's index up to which all changes are copied."""
+    last_success: float | None = None
+    last_error: float | None = None
+    last_error_message: str = ""
+
+
+@frozen
+class Primary:
+    """The servers of the primary data centre."""
+
+    name: str
+    export: Callable[[int | None], Awaitable[Reply[AccessRows]]]
+    """See `AccessServer.export`."""
+    cluster_id: Callable[[], Awaitable[str]]
+    """Returns the part of their cluster ID that a recovery keeps."""
+
+
+class Replication:
+    """The work of a secondary data centre's leader."""
+
+    def __init__(self, authorizer: Authorizer) -> None:
+        self.status = ReplicationStatus()
+        self._authorizer = authorizer
+
+    async def run(self, primary: Primary, servers: Servers, followed: str) -> NoReturn:
+        """Copy each change, and raise the first error.
+
+        `followed` is the ID of the cluster from which the present copy came; empty if unknown.
+        """
+        try:
+            after, cluster_id = None, await primary.cluster_id()
+            while True:
+                theirs = await primary.export(after)
+                before, cluster_id = cluster_id, await primary.cluster_id()
+                if before != cluster_id:  # either cluster may have sent these rows
+                    after = None
+                    continue
+                ours = (await servers.read(Tokens.export, local=True)).value
+                if lost := self._tokens_at_risk(ours, theirs.value, followed, cluster_id):
+                    self._pause(primary.name, len(lost))
+                else:
+                    await self._copy(servers, ours, theirs)
+                    if followed != cluster_id:
+                        with suppress(ProtocolError):  # some servers still run 0.6
+                            await servers.do(Tokens.note_cluster, PRIMARY_CLUSTER, cluster_id)
+                after = theirs.index
+        except CatalogError as error:
+            self._note_error(reason_of(error))
+            raise
+
+    def _tokens_at_risk(
+        self, ours: AccessRows, theirs: AccessRows, followed: str, cluster_id: str
+    ) -> list[Token]:
+        """Return the valid tokens of the copy that the rows of another cluster would delete."""
+        if followed in (cluster_id, ANY_CLUSTER):
+            return []
+        if not followed and _accessors(ours) & _accessors(theirs):
+            return []  # no ID is recorded yet, but a new cluster would share no token with us
+        return [
+            one
+            for key, one in ours.tokens.items()
+            if one and key not in theirs.tokens and not self._authorizer.has_expired(one.expires)
+        ]
+
+    async def _copy(self, servers: Servers, ours: AccessRows, theirs: Reply[AccessRows]) -> None:
+        for changes in _differences(ours, theirs.value):
+            await servers.do(Tokens.mirror, changes)
+        now = self._authorizer.wall_clock()
+        self.status = evolve(self.status, running=True, index=theirs.index, last_success=now)
+
+    def _pause(self, primary: str, lost: int) -> None:
+        text = (
+            f"token replication is paused: {primary} is a new cluster, and lacks {lost} of the "
+            f"tokens that are valid here. Restore its backup, or run `catalog acl accept-primary` "
+            f"here to delete them. Until then, no change in {primary} takes effect here"
+        )
+        log_event(WARNING, "acl_replication_paused", "%(reason)s", reason=text)
+        self._note_error(text)
+
+    def _note_error(self, text: str) -> None:
+        now = self._authorizer.wall_clock()
+        self.status = evolve(self.status, running=False, last_error=now, last_error_message=text)
+
+
+def _accessors(rows: AccessRows) -> set[str]:
+    return {one.accessor for one in rows.tokens.values() if one} - {ANONYMOUS.accessor}
+
+
+def _differences(ours: AccessRows, theirs: AccessRows) -> Iterator[AccessRows]:
+    """Yield the changes that make the rows equal. No token comes before its policies."""
+    for table in ("policies", "roles", "tokens"):
+        old, new = getattr(ours, table), getattr(theirs, table)
+        keys = sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
+        for at in range(0, len(keys), ROWS_MAX):
+            rows = {key: new.get(key) for key in keys[at : at + ROWS_MAX]}
+            yield evolve(AccessRows({}, {}, {}), **{table: rows})
