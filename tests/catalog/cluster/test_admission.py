@@ -11,6 +11,7 @@ from attrs import Factory, define, evolve
 
 import quorum
 from catalog import AccessConfig, AgentConfig, BaseRegistry
+from catalog.operator import Operator
 from catalog.testing import Cluster, open_cluster
 from catalog.testing._cluster import Configure
 from quorum.batteries import Table

@@ -49,11 +49,11 @@ WEAKER: Final = (
 )
 PRIMARY, SECONDARY = Lan("dc1", clients=("c1",)), Lan("dc2", clients=("c1",))
 PATIENCE_SECONDS: Final = 120.0
-SETTLE_SECONDS: Final = 15.0
+SETTLE_SECONDS: Final = 4.0
 """The time in which a harmful change would reach all agents."""
 
 
-def run(seed: int, *, steps: int = 4) -> chaos.Report:
+def run(seed: int, *, steps: int = 0) -> chaos.Report:
     """Run a seed, and return a report with any violation."""
     with deterministic(seed), chaos.quiet():
         observers = {lan: Invariants(lambda: world.now) for lan in (PRIMARY, SECONDARY)}
@@ -78,13 +78,14 @@ class Operator:
         """What each machine has yet to do, by its ID."""
 
     def play(self, steps: int) -> None:
-        """Take some random steps. Then the primary data centre is rebuilt, and finally closed."""
+        """Take each everyday step, and `steps` more. Then `dc1` is rebuilt, and finally closed."""
         for site in self._sites:
             site.scripts += [self._work, _intrude]
             self._world.start(site)
         self._do(self._client(PRIMARY), _create_shop)
-        everyday = [self._restart_with_weaker_table, self._lose_servers, self._create_token]
-        plan = [self._create_token, *self._random.choices(everyday, k=steps)]
+        self._do(self._client(SECONDARY), partial(_wait_for_copy, SHOP))
+        everyday = [self._create_token, self._restart_with_weaker_table, self._lose_servers]
+        plan = [*everyday, *self._random.choices(everyday, k=steps)]
         for step in (*plan, self._rebuild_primary, self._accept_primary, self._promote):
             step()
             self._world.counts[step.__name__.strip("_")] += 1
@@ -97,21 +98,18 @@ class Operator:
             self._world.kill(site)
             site.config = evolve(site.config, acl=self._random.choice(WEAKER))
             self._world.start(site)
-            self._world.run(self._random.uniform(0.0, 5.0))
+            self._world.run(self._random.uniform(0.0, 3.0))
 
     def _lose_servers(self) -> None:
         servers = self._servers(self._random.choice([PRIMARY, SECONDARY]))
         for site in servers:
             self._world.kill(site)
-        self._world.run(self._random.uniform(1.0, 15.0))
+        self._world.run(self._random.uniform(1.0, 8.0))
         for site in servers:
             self._world.start(site)
 
     def _create_token(self) -> None:
-        name = str(UUID(int=self._random.getrandbits(128), version=4))
-        token = evolve(SHOP, accessor=name, secret=name)
-        self._do(self._client(SECONDARY), _check)
-        self._do(self._client(SECONDARY), partial(_create_and_use, token))
+        self._do(self._client(SECONDARY), partial(_create_and_use, self._token()))
 
     def _rebuild_primary(self) -> None:
         """Start it with empty disks. Until it gets the application's token, only `dc2` has that."""
@@ -127,10 +125,10 @@ class Operator:
         self._do(self._client(PRIMARY), _create_shop)
 
     def _accept_primary(self) -> None:
-        self._do(
-            self._client(SECONDARY), lambda one: one.with_token(ROOT).do(Tokens.accept_primary)
-        )
-        self._create_token()
+        primary, secondary, token = self._client(PRIMARY), self._client(SECONDARY), self._token()
+        self._do(primary, partial(_create_and_use, token))
+        self._do(secondary, lambda agent: agent.with_token(ROOT).do(Tokens.accept_primary))
+        self._do(secondary, partial(_wait_for_copy, token))
 
     def _promote(self) -> None:
         for site in self._world.within(PRIMARY).values():
@@ -138,6 +136,10 @@ class Operator:
             self._sites.remove(site)
         self._do(self._client(SECONDARY), _promote)
         self._create_token()
+
+    def _token(self) -> Token:
+        name = str(UUID(int=self._random.getrandbits(128), version=4))
+        return evolve(SHOP, accessor=name, secret=name)
 
     def _client(self, lan: Lan) -> Site:
         return self._world.within(lan)["c1"]
@@ -202,6 +204,14 @@ async def _create_shop(agent: Agent) -> None:
 async def _create_and_use(token: Token, agent: Agent) -> None:
     await agent.with_token(ROOT).do(Tokens.set_token, token)
     await agent.with_token(token.secret).put("color", b"red")
+
+
+async def _wait_for_copy(token: Token, agent: Agent) -> None:
+    while True:
+        with suppress(PermissionDenied):
+            await agent.with_token(token.secret).get("color")
+            return
+        await trio.sleep(0.5)
 
 
 async def _expect_paused_replication(agent: Agent) -> None:

@@ -55,13 +55,19 @@ class EnforcementFollower:
         self.on_change: list[Callable[[], None]] = []
         self._is_confirmed = False
         """True once the servers have answered this process."""
+        self._is_suspected = False
 
     @property
     def is_in_doubt(self) -> bool:
         """True if `value` is only a guess, in a cluster that may have access control."""
         if self._is_confirmed or (self._saved is not None and self._saved.enabled):
             return False
-        return self.value.enabled or self._agents.advertise_access_control
+        return self.value.enabled or self._is_suspected or self._agents.advertise_access_control
+
+    def suspect(self) -> None:
+        """Note that the replica in this process has, or once had, access control."""
+        self._is_suspected = True
+        self._agents.wake()
 
     async def confirm(self) -> None:
         """Ask the servers, unless they have answered before; raise `Unavailable` if none does."""

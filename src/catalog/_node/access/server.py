@@ -119,9 +119,7 @@ class AccessServer:
         tokens: quorum.Replica[Tokens] = replica.part(lambda registry: registry.tokens)
         self._servers = servers
         try:
-            if not (self._enforcement.value.enabled or self._enforcement.is_in_doubt):
-                serve()
-            await self._enforcement.wait_needed()
+            await self._wait_needed(tokens, serve)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_retrying, partial(self._serve_if_safe, tokens, serve))
                 await _retrying(partial(self._set_up, tokens))
@@ -180,6 +178,22 @@ class AccessServer:
         return created
 
     # The start of a server.
+
+    async def _wait_needed(self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]) -> None:
+        """Serve everybody while nothing suggests that the cluster has access control."""
+        enforcement = self._enforcement
+
+        async def check_replica(ask: Callable[..., Awaitable[bool]]) -> None:
+            if await ask(_has_mode):  # after a restore, no agent may know of it yet
+                enforcement.suspect()
+
+        with trio.move_on_after(self._config.raft.election_timeout), suppress(CatalogError):
+            await check_replica(tokens.look)
+        if not (enforcement.value.enabled or enforcement.is_in_doubt):
+            serve()
+        async with background_tasks() as nursery:
+            nursery.start_soon(_retrying, partial(check_replica, tokens.read))
+            await enforcement.wait_needed()
 
     async def _serve_if_safe(
         self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]
@@ -294,6 +308,10 @@ def _stricter(ours: Enforcement, other: Enforcement) -> Enforcement:
     )
 
 
+def _has_mode(tokens: Tokens) -> bool:
+    return len(tokens.modes) > 0
+
+
 def _mode_and_origin(tokens: Tokens) -> tuple[Mode | None, Enforcement, str]:
     stored = next(iter(tokens.modes.scan().values()), None)
     return stored, tokens.enforcement(), tokens.cluster_ids.get(OWN_CLUSTER) or ""
@@ -305,7 +323,7 @@ def _source_of_tokens(tokens: Tokens) -> tuple[str, str]:
 
 def _lacks_token(tokens: Tokens, key: str) -> tuple[bool, int | None]:
     """Return whether this data centre should have a token but lacks it, and the reset index."""
-    manages_tokens = len(tokens.modes) > 0 and not tokens.enforcement().primary_datacenter
+    manages_tokens = _has_mode(tokens) and not tokens.enforcement().primary_datacenter
     return manages_tokens and key not in tokens.token_rows, tokens.bootstraps.get("")
 
 

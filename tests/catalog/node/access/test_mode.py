@@ -1,56 +1,205 @@
-"""The servers turn access control on and off together, and decide alike."""
+"""The replicated state alone decides whether tokens are enforced, and all agents follow it."""
 
 from __future__ import annotations
+
+import shutil
+import sys
+from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, PermissionDenied
-from catalog._node.access.server import AccessServer
-from catalog._registry.access.part import Tokens
+from catalog import AccessConfig, PermissionDenied, ProtocolError, Service
+from catalog._node.access import enforcement
+from catalog._servers.servers import Servers
 from catalog.errors import AccessDisabled, Unavailable
+from catalog.operator import AccessServer, AgentStatus
+from catalog.parts import Enforcement, Tokens
 from catalog.testing import open_cluster
-from tests.catalog.node.access.conftest import ROOT, create
+from tests.catalog.node.access.conftest import QUICK, ROOT, create
+
+ENFORCED = Enforcement(enabled=True, default_policy="deny")
+WEAKER = {
+    "no table": AccessConfig(),
+    "default allow": AccessConfig(enabled=True),
+    "report-only": AccessConfig(enabled=True, default_policy="deny", report_only=True),
+}
+
+
+def only(name: str, acl: AccessConfig, others: AccessConfig = WEAKER["no table"]):
+    """Return a function that gives one agent its own `[acl]` table."""
+    return lambda config: evolve(config, acl=acl if config.name == name else others)
+
+
+async def restart(cluster, name: str, acl: AccessConfig) -> None:
+    await cluster.crash(name)
+    machine = cluster._machines[name]
+    machine.config = evolve(machine.config, acl=acl)
+    await cluster.start(name)
+
+
+async def serves_strangers(agent) -> bool:
+    """Return whether a call without a token works, of the servers or of the agent itself."""
+    answered = 0
+    for call in (lambda: agent.get("a"), lambda: agent.call(AgentStatus.inspect)):
+        with suppress(PermissionDenied):
+            await call()
+            answered += 1
+    assert answered != 1, f"{agent.name} disagrees with its servers"
+    return bool(answered)
+
+
+async def open_agents(cluster) -> set[str]:
+    await trio.sleep(3)
+    return {name for name, agent in cluster.nodes.items() if await serves_strangers(agent)}
+
+
+async def test_the_first_table_turns_it_on_and_no_restart_turns_it_off(autojump_clock, acl):
+    """Agents without a table follow."""
+    async with open_cluster(servers=1) as cluster:
+        assert {"s1", "c1"} == await open_agents(cluster)
+        with pytest.raises(AccessDisabled):
+            await cluster.nodes["c1"].do(Tokens.set_enforcement, ENFORCED)
+        for table in (acl, *WEAKER.values()):
+            await restart(cluster, "s1", table)
+            assert set() == await open_agents(cluster)
+
+
+@pytest.mark.parametrize("name", ["s2", "c1"])
+@pytest.mark.parametrize("table", WEAKER)
+async def test_a_new_agent_with_weaker_settings_follows_the_cluster(
+    autojump_clock, acl, caplog, name, table
+):
+    """It serves no stranger at any moment, and its warning names the command."""
+    async with open_cluster(servers=1, clients=0, configure=only("s1", acl, WEAKER[table])) as one:
+        await one.nodes["s1"].with_token(ROOT).put("a", b"")
+        new = await one.start(name)
+        with pytest.raises(PermissionDenied):
+            await new.register(Service("web"))
+        assert set() == await open_agents(one)
+        assert (await new.call(AgentStatus.info)).needs_token
+        await new.with_token(ROOT).register(Service("web"))
+    assert "Change the cluster with `catalog acl mode`" in caplog.text
+
+
+async def test_a_management_call_changes_the_mode_of_all_agents(autojump_clock, acl):
+    """A server whose table says otherwise changes nothing when it restarts. Tokens are kept."""
+    async with open_cluster(servers=1, configure=lambda one: evolve(one, acl=acl)) as cluster:
+        client = cluster.nodes["c1"]
+        for change in ({"report_only": True}, {"default_policy": "allow"}, {"enabled": False}):
+            weaker = evolve(ENFORCED, **change)
+            with pytest.raises(PermissionDenied):
+                await client.do(Tokens.set_enforcement, weaker)
+            await client.with_token(ROOT).do(Tokens.set_enforcement, weaker)
+            if not weaker.enabled:  # the agent may not have heard of it yet
+                await client.register(Service("web"))
+            await restart(cluster, "s1", acl)
+            assert {"s1", "c1"} == await open_agents(cluster)
+            assert weaker == await client.read(Tokens.enforcement)
+
+            await client.with_token(ROOT).do(Tokens.set_enforcement, ENFORCED)
+            assert set() == await open_agents(cluster)
+
+
+async def test_an_agent_with_a_table_works_in_a_cluster_without(autojump_clock, acl):
+    """In 0.6 it refused every call."""
+    async with open_cluster(servers=1, configure=only("c1", acl)) as cluster:
+        await cluster.nodes["c1"].register(Service("web"))
+        assert {"s1", "c1"} == await open_agents(cluster)
+
+
+async def test_an_agent_that_cannot_ask_the_servers_serves_nobody(autojump_clock, acl, monkeypatch):
+    """Gossip has told it that the cluster has access control, but not which."""
+    async with open_cluster(servers=1, clients=0, configure=only("s1", acl)) as cluster:
+        monkeypatch.setattr(Servers, "_call", AsyncMock(side_effect=Unavailable("no leader")))
+        monkeypatch.setattr(Servers, "watch", lambda *_: AsyncMock())
+        client = await cluster.start("c1")
+        with pytest.raises(Unavailable):
+            await client.call(AgentStatus.inspect)
+
+
+async def test_an_agent_remembers_the_mode_through_an_outage_and_a_restart(
+    agent, agents, tmp_path, eventually
+):
+    """It has no table, and no server is left to tell it."""
+    settings = {"join": [agent.address], "data_dir": tmp_path / "c1"}
+    client = await agents.start("c1", **settings)
+    assert not await serves_strangers(client)
+
+    async def is_saved() -> bool:
+        files = ("enforcement.json", "permissions.json", "members.json")
+        return all((tmp_path / "c1" / name).exists() for name in files)
+
+    await eventually(is_saved)
+    for name in ("n1", "c1"):
+        await agents.crash(name)
+    client = await agents.start("c1", **settings)
+    with pytest.raises(PermissionDenied):
+        await client.call(AgentStatus.inspect)
+
+
+async def test_an_agent_infers_the_mode_from_servers_of_0_6(autojump_clock, acl, monkeypatch):
+    """They lack the query, so the agent polls them."""
+
+    def lacking(call):
+        def without_query(servers, query, *args, **kwargs):
+            if query is Tokens.enforcement:
+                raise ProtocolError("Tokens has no method enforcement")
+            return call(servers, query, *args, **kwargs)
+
+        return without_query
+
+    for name in ("watch", "look_with_age"):
+        monkeypatch.setattr(Servers, name, lacking(getattr(Servers, name)))
+    async with open_cluster(servers=1, configure=only("s1", acl)) as cluster:
+        assert set() == await open_agents(cluster)
+        for change in ({"report_only": True}, {"default_policy": "allow"}, {"enabled": False}):
+            root = cluster.nodes["s1"].with_token(ROOT)
+            await root.do(Tokens.set_enforcement, evolve(ENFORCED, **change))
+            await trio.sleep(enforcement.OLD_SERVER_SECONDS)
+            assert {"s1", "c1"} == await open_agents(cluster)
+
+
+async def test_gossip_services_are_restricted_once_tokens_are_enforced(autojump_clock, acl):
+    """Report-only mode leaves an agent alone until it has its table."""
+    report_only = evolve(acl, report_only=True)
+    async with open_cluster(servers=1, configure=only("s1", report_only)) as cluster:
+        root = cluster.nodes["c1"].with_token(ROOT)
+        await root.register(Service("web", replication="gossip"))
+        assert (await root.lookup("web")).instances
+        await root.do(Tokens.set_enforcement, ENFORCED)
+        await trio.sleep(1)
+        assert not (await root.lookup("web")).instances
 
 
 @pytest.mark.long
-async def test_one_server_turns_it_on_and_only_the_last_one_turns_it_off(autojump_clock, acl):
-    """So no server of a rolling change answers everybody."""
-    enabled: set[str] = set()
+async def test_a_cluster_from_an_older_backup_takes_the_stricter_mode_once(agents, acl, tmp_path):
+    """The backup is from report-only mode. Later restarts change nothing again."""
 
-    async def restart(name: str) -> None:
-        await cluster.crash(name)
-        machine = cluster._machines[name]
-        machine.config = evolve(machine.config, acl=acl if name in enabled else AccessConfig())
-        await cluster.start(name)
-        await trio.sleep(5)
+    async def start(table: AccessConfig):
+        server = await agents.start_server("s1", bootstrap_expect=1, raft=QUICK, acl=table)
+        await server.with_token(ROOT).put("a", b"")
+        return server.with_token(ROOT)
 
-    async def denying() -> set[str]:
-        found = set()
-        for name, agent in cluster.nodes.items():
-            try:
-                await agent.get("a")
-            except PermissionDenied:
-                found.add(name)
-        return found
+    await (await start(evolve(acl, report_only=True))).backup(tmp_path / "backup")
+    await agents.crash("s1")
+    shutil.rmtree(tmp_path / "s1")
+    restore = ["backup", "restore", tmp_path / "backup", tmp_path / "s1"]
+    options = ["--name", "s1", "--cluster", "default"]
+    await trio.run_process([sys.executable, "-m", "quorum", *restore, *options])
 
-    async with open_cluster(clients=0) as cluster:
-        assert await denying() == set()
-        for name, change in (("s1", enabled.add), ("s2", enabled.add), ("s1", enabled.remove)):
-            change(name)
-            await restart(name)
-            assert await denying() == {"s1", "s2", "s3"}
-        enabled.remove("s2")
-        await restart("s2")
-        assert await denying() == set()
-        with pytest.raises(AccessDisabled):
-            await cluster.nodes["s1"].with_token(ROOT).read(Tokens.tokens)
+    root = await start(acl)
+    assert ENFORCED == await root.read(Tokens.enforcement)
+    await root.do(Tokens.set_enforcement, weaker := evolve(ENFORCED, report_only=True))
+    await agents.crash("s1")
+    assert weaker == await (await start(acl)).read(Tokens.enforcement)
 
 
 async def test_the_configured_management_token_works_from_the_start(agents, acl, monkeypatch):
     """Calls may arrive after the election, and before the mode and the token are written."""
-    write = AccessServer._write_mode
+    write = AccessServer._set_up
 
     async def late(self: AccessServer, tokens) -> None:
         await elected.wait()
@@ -62,7 +211,7 @@ async def test_the_configured_management_token_works_from_the_start(agents, acl,
             await server.put("a", b"")
 
     elected = trio.Event()
-    monkeypatch.setattr(AccessServer, "_write_mode", late)
+    monkeypatch.setattr(AccessServer, "_set_up", late)
     server = await agents.start("s1", server=True, bootstrap_expect=1, acl=acl)
     await server.wait_leader()
     elected.set()
@@ -73,13 +222,13 @@ async def test_the_configured_management_token_works_from_the_start(agents, acl,
 
 async def test_a_server_is_not_ready_before_access_control_is_on(agents, acl, monkeypatch):
     """Until then it refuses all clients, so a load balancer must not send it any."""
-    write, may_write = AccessServer._write_mode, trio.Event()
+    write, may_write = AccessServer._set_up, trio.Event()
 
     async def late(self: AccessServer, tokens) -> None:
         await may_write.wait()
         await write(self, tokens)
 
-    monkeypatch.setattr(AccessServer, "_write_mode", late)
+    monkeypatch.setattr(AccessServer, "_set_up", late)
     server = await agents.start("s1", server=True, bootstrap_expect=1, acl=acl)
     await server.wait_leader()
     await server.node.server.replica.read(lambda _: None)
@@ -89,17 +238,6 @@ async def test_a_server_is_not_ready_before_access_control_is_on(agents, acl, mo
     may_write.set()
     await server.with_token(ROOT).read(Tokens.tokens)
     assert await server.is_ready()
-
-
-@pytest.mark.long
-async def test_a_reload_of_report_only_reaches_all_servers(autojump_clock, acl):
-    """No server writes its own settings back."""
-    async with open_cluster(clients=0, configure=lambda one: evolve(one, acl=acl)) as cluster:
-        await trio.sleep(2)  # each server compares its settings once
-        cluster.nodes["s2"].node.access_server.set_report_only(enabled=True)
-        await trio.sleep(2)
-        for agent in cluster.nodes.values():
-            await agent.put("a", b"")
 
 
 @pytest.mark.long

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from uuid import UUID
 
 import pytest
@@ -25,7 +26,18 @@ from catalog._registry.base import BaseRegistry
 from catalog._registry.indexes import Indexes
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import PermissionDenied, Refusal, Refused
+from catalog.lowlevel import keep_protection
+from quorumkit._behaviours import LIBRARY_VERSION
 from tests.catalog.stores import Store
+
+
+@contextmanager
+def library_version(version: int):
+    token = LIBRARY_VERSION.set(version)
+    try:
+        yield
+    finally:
+        LIBRARY_VERSION.reset(token)
 
 
 def uuid(number: int) -> str:
@@ -234,6 +246,62 @@ def test_a_copy_for_another_data_centre_has_no_secrets_and_no_local_tokens(store
     copy.token = "here"
     with pytest.raises(PermissionDenied, match="ACL not found"):
         copy.read(Tokens.resolve)
+
+
+@pytest.fixture
+def promoted(store):
+    """A data centre that 0.6 has promoted: it has copied tokens, and no record of a bootstrap."""
+    put(store, POLICY, ROLE, TOKEN)
+    copy = Store(BaseRegistry())
+    copy.do(Tokens.mirror, store.read(Tokens.export).value)
+    copy.do(Tokens.set_mode, Mode(Access.DENY, "dc2"))
+    return copy
+
+
+def test_the_bootstrap_is_closed_while_any_token_exists(promoted):
+    """The refusal names an index that resets it, as after a bootstrap."""
+    with pytest.raises(Refused, match="reset index") as refused:
+        promoted.read(Tokens.check_bootstrap, None)
+    promoted.read(Tokens.check_bootstrap, int(refused.value.detail.rstrip(")").split()[-1]))
+
+
+def test_a_copied_token_can_be_changed_without_its_secret(promoted):
+    """It keeps the secret, of which only the hash is known. 0.6 refuses that."""
+    changed = evolve(TOKEN, secret="placeholder", policies=(), roles=())
+    with library_version(1):
+        assert Refusal.CONFLICT == refusal(put, promoted, changed)
+
+    put(promoted, changed)
+    promoted.token = TOKEN.secret
+    assert () == promoted.read(Tokens.resolve).policies
+    promoted.token = changed.secret
+    with pytest.raises(PermissionDenied, match="ACL not found"):
+        promoted.read(Tokens.resolve)
+
+
+@pytest.mark.parametrize(
+    ("version", "primary", "backup_has_tokens", "expected"),
+    [
+        (2, "", False, "present"),
+        (2, "", True, "saved"),
+        (2, "dc0", True, "present"),
+        (1, "", False, None),
+        (1, "dc0", True, "saved"),
+    ],
+)
+def test_a_restore_keeps_the_protection(store, version, primary, backup_has_tokens, expected):
+    """At library version 1 it keeps only the mode, like 0.6."""
+    store.do(Tokens.set_mode, Mode(Access.DENY, "dc1", primary=primary), Token(uuid(8), "present"))
+    backup = Store(BaseRegistry())
+    if backup_has_tokens:
+        put(backup, Token(uuid(9), "saved"))
+    restored = backup.state.tokens
+    with library_version(version):
+        keep_protection(store.state.tokens, restored)
+
+    assert restored.enforcement().enabled
+    assert ("" in restored.bootstraps) == (version == 2)
+    assert expected == next((one.secret for one in restored.token_rows.scan().values()), None)
 
 
 def test_replicas_do_not_parse_a_policy(store, monkeypatch):
