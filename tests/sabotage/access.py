@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from catalog._callers import UNRESTRICTED, needs_of
+from catalog._node.access import server
+from catalog._node.access.enforcement import EnforcementFollower
 from catalog._node.access.known_tokens import KnownTokens
+from catalog._node.access.replication import Replication
 from catalog._node.local.registrations import Registration
 from catalog._node.server import RunningServer
 from catalog._port import handshake
@@ -20,6 +23,7 @@ ACCESS = "tests/catalog/node/access/"
 AUTHORIZER = f"{ACCESS}test_authorizer.py::test_"
 CUSTOM = f"{ACCESS}test_custom_features.py::test_"
 LASTING = f"{ACCESS}test_lasting_requests.py::test_"
+MODE = f"{ACCESS}test_mode.py::test_"
 UNDECLARED = Named(f"{CUSTOM}what_declares_nothing_needs_the_permission_of_its_feature[c1]")
 
 
@@ -179,3 +183,23 @@ def report_only_opens_built_in_methods(patch):
 def everybody_operates_a_self_forming_cluster(patch):
     """The agent's port of `open_replica` does not ask the class for its operators."""
     patch.setattr("catalog._node.replicated._allows_operator", lambda *_: True)
+
+
+@broken(Named(f"{MODE}the_first_table_turns_it_on_and_no_restart_turns_it_off"))
+def settings_overwrite_the_mode(patch):
+    """Each server that starts takes its cluster for one that has never had access control."""
+    patch.setattr(server, "_mode_and_origin", lambda _: (None, server.Enforcement(), ""))
+
+
+@broken(Named(f"{MODE}an_agent_that_cannot_ask_the_servers_serves_nobody"))
+def agent_trusts_its_settings(patch):
+    """An agent without a table answers everybody until a server tells it otherwise."""
+    patch.setattr(EnforcementFollower, "is_in_doubt", False)
+
+
+@broken(
+    Named("tests/simulation/test_catalog_protection.py::test_tokens_are_enforced_after_every_step")
+)
+def empty_primary_is_copied(patch):
+    """A secondary data centre copies the empty tables of a rebuilt primary."""
+    patch.setattr(Replication, "_tokens_at_risk", lambda *_: [])

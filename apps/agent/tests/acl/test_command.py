@@ -10,10 +10,13 @@ from uuid import uuid4
 import pytest
 import trio
 
+from catalog import Service
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import AccessRole, Identity, Policy, Token
 from catalog_agent.cli import main
+from catalog_agent.cli.config_file import parse_settings
 from catalog_agent.cli.connection import TOKEN_VARIABLE
+from catalog_agent.cli.reload import Configured
 
 LIMIT_SECONDS = 60
 
@@ -181,3 +184,31 @@ async def test_the_anonymous_token_gets_a_policy(run, agent):
     """It has a name in place of its accessor ID."""
     assert 0 == (await run("acl", "update", "anonymous", "--policy", "builtin/global-read-only"))[0]
     assert await agent.get("a") is None
+
+
+async def test_the_mode_is_shown_and_changed(run):
+    """What the command line does not name stays as it is."""
+    for arguments, expected in (
+        ((), "enforced (default deny)"),
+        (("report-only",), "report-only (default deny)"),
+        (("--default-policy", "allow"), "report-only (default allow)"),
+        (("off",), "off"),
+        (("enforce", "--primary", "dc2"), "enforced (default allow, tokens from dc2)"),
+        (("--primary", "dc1"), "enforced (default allow)"),
+    ):
+        assert (0, f"access control is {expected}\n", "") == await run("acl", "mode", *arguments)
+    status, _, errors = await run("acl", "accept-primary")
+    assert status == 1
+    assert "copies no tokens" in errors
+
+
+async def test_a_reload_changes_no_mode_and_names_the_command(agent):
+    """A restart would not help either, so it asks for none."""
+    table = 'name = "n1"\n[acl]\nenabled = true\ndefault_policy = "deny"\n'
+    configured = Configured(agent, parse_settings(table))
+    await agent.with_token("root").register(Service("web"))
+
+    (line,) = await configured.apply(parse_settings(f"{table}report_only = true"))
+    assert "`catalog acl mode`" in line
+    assert not (await agent.read(Tokens.enforcement)).report_only
+    assert ("nothing has changed",) == await configured.apply(parse_settings(table))

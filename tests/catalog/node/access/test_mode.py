@@ -56,6 +56,7 @@ async def open_agents(cluster) -> set[str]:
     return {name for name, agent in cluster.nodes.items() if await serves_strangers(agent)}
 
 
+@pytest.mark.long
 async def test_the_first_table_turns_it_on_and_no_restart_turns_it_off(autojump_clock, acl):
     """Agents without a table follow."""
     async with open_cluster(servers=1) as cluster:
@@ -67,6 +68,7 @@ async def test_the_first_table_turns_it_on_and_no_restart_turns_it_off(autojump_
             assert set() == await open_agents(cluster)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["s2", "c1"])
 @pytest.mark.parametrize("table", WEAKER)
 async def test_a_new_agent_with_weaker_settings_follows_the_cluster(
@@ -84,6 +86,7 @@ async def test_a_new_agent_with_weaker_settings_follows_the_cluster(
     assert "Change the cluster with `catalog acl mode`" in caplog.text
 
 
+@pytest.mark.long
 async def test_a_management_call_changes_the_mode_of_all_agents(autojump_clock, acl):
     """A server whose table says otherwise changes nothing when it restarts. Tokens are kept."""
     async with open_cluster(servers=1, configure=lambda one: evolve(one, acl=acl)) as cluster:
@@ -120,6 +123,7 @@ async def test_an_agent_that_cannot_ask_the_servers_serves_nobody(autojump_clock
             await client.call(AgentStatus.inspect)
 
 
+@pytest.mark.long
 async def test_an_agent_remembers_the_mode_through_an_outage_and_a_restart(
     agent, agents, tmp_path, eventually
 ):
@@ -140,6 +144,7 @@ async def test_an_agent_remembers_the_mode_through_an_outage_and_a_restart(
         await client.call(AgentStatus.inspect)
 
 
+@pytest.mark.long
 async def test_an_agent_infers_the_mode_from_servers_of_0_6(autojump_clock, acl, monkeypatch):
     """They lack the query, so the agent polls them."""
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from uuid import UUID
 
 import pytest
@@ -27,17 +26,8 @@ from catalog._registry.indexes import Indexes
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import PermissionDenied, Refusal, Refused
 from catalog.lowlevel import keep_protection
-from quorumkit._behaviours import LIBRARY_VERSION
+from quorumkit._behaviours import run_at_library_version
 from tests.catalog.stores import Store
-
-
-@contextmanager
-def library_version(version: int):
-    token = LIBRARY_VERSION.set(version)
-    try:
-        yield
-    finally:
-        LIBRARY_VERSION.reset(token)
 
 
 def uuid(number: int) -> str:
@@ -268,8 +258,7 @@ def test_the_bootstrap_is_closed_while_any_token_exists(promoted):
 def test_a_copied_token_can_be_changed_without_its_secret(promoted):
     """It keeps the secret, of which only the hash is known. 0.6 refuses that."""
     changed = evolve(TOKEN, secret="placeholder", policies=(), roles=())
-    with library_version(1):
-        assert Refusal.CONFLICT == refusal(put, promoted, changed)
+    assert Refusal.CONFLICT == run_at_library_version(1, refusal, put, promoted, changed)
 
     put(promoted, changed)
     promoted.token = TOKEN.secret
@@ -296,8 +285,7 @@ def test_a_restore_keeps_the_protection(store, version, primary, backup_has_toke
     if backup_has_tokens:
         put(backup, Token(uuid(9), "saved"))
     restored = backup.state.tokens
-    with library_version(version):
-        keep_protection(store.state.tokens, restored)
+    run_at_library_version(version, keep_protection, store.state.tokens, restored)
 
     assert restored.enforcement().enabled
     assert ("" in restored.bootstraps) == (version == 2)
