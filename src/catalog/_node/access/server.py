@@ -51,6 +51,8 @@ from quorumkit._nursery import background_tasks
 
 RESET_FILE: Final = "acl-bootstrap-reset"
 """A file in the leader's data directory with the index of the last bootstrap allows another one."""
+FIRST_COPY_SECONDS: Final = 2.0
+"""The longest time for which a secondary data centre without any tokens holds back its callers."""
 MIRROR_SECONDS: Final = 60.0
 """The longest wait for a change in the primary data centre; then all rows are compared again."""
 
@@ -120,13 +122,14 @@ class AccessServer:
         self._servers = servers
         try:
             await self._wait_needed(tokens, serve)
-            async with trio.open_nursery() as nursery:
+            async with background_tasks() as nursery:
                 nursery.start_soon(_retrying, partial(self._serve_if_safe, tokens, serve))
                 await _retrying(partial(self._set_up, tokens))
-                self._is_set_up.set()
-                serve()
+            self._is_set_up.set()
+            async with trio.open_nursery() as nursery:
                 nursery.start_soon(_retrying, partial(self._note_own_cluster, tokens))
                 nursery.start_soon(_retrying, partial(self._follow_restores, replica, tokens))
+                nursery.start_soon(_retrying, partial(_serve_after_first_copy, tokens, serve))
                 await repeat_while_leading(
                     replica.server, partial(self._lead, tokens), wait_change=trio.sleep_forever
                 )
@@ -202,7 +205,7 @@ class AccessServer:
         async for own in tokens.watch(Tokens.enforcement):
             is_strictest = own.enabled and own.default_policy == "deny" and not own.report_only
             is_expected = own == self._enforcement.value and not self._enforcement.is_in_doubt
-            if self._is_set_up.is_set() or is_strictest or is_expected:
+            if (is_strictest or is_expected) and not await tokens.look(_awaits_first_copy):
                 serve()
                 return
 
@@ -297,6 +300,17 @@ async def _retrying(work: Callable[[], Awaitable[None]]) -> None:
             await trio.sleep(RETRY_SECONDS)
 
 
+async def _serve_after_first_copy(
+    tokens: quorum.Replica[Tokens], serve: Callable[[], None]
+) -> None:
+    """Give a new secondary data centre a moment to copy the tokens, which it would deny before."""
+    with trio.move_on_after(FIRST_COPY_SECONDS):
+        async for is_waiting in tokens.watch(_awaits_first_copy):
+            if not is_waiting:
+                break
+    serve()
+
+
 def _stricter(ours: Enforcement, other: Enforcement) -> Enforcement:
     """Return `ours` with each setting of `other` that protects more."""
     if not (ours.enabled and other.enabled):
@@ -310,6 +324,10 @@ def _stricter(ours: Enforcement, other: Enforcement) -> Enforcement:
 
 def _has_mode(tokens: Tokens) -> bool:
     return len(tokens.modes) > 0
+
+
+def _awaits_first_copy(tokens: Tokens) -> bool:
+    return bool(tokens.enforcement().primary_datacenter) and len(tokens.token_rows) == 0
 
 
 def _mode_and_origin(tokens: Tokens) -> tuple[Mode | None, Enforcement, str]:
