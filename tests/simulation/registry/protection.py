@@ -76,9 +76,10 @@ class Operator:
         self._sites = list(world.sites.values())
         self._jobs: dict[str, Callable[[Agent], Awaitable[object]]] = {}
         """What each machine has yet to do, by its ID."""
+        self._tokens: list[Token] = []
 
     def play(self, steps: int) -> None:
-        """Take each everyday step, and `steps` more. Then `dc1` is rebuilt, and finally closed."""
+        """Take each everyday step, and `steps` more. Then rebuild `dc1` twice, and close it."""
         for site in self._sites:
             site.scripts += [self._work, _intrude]
             self._world.start(site)
@@ -86,7 +87,7 @@ class Operator:
         self._do(self._client(SECONDARY), partial(_wait_for_copy, SHOP))
         everyday = [self._create_token, self._restart_with_weaker_table, self._lose_servers]
         plan = [*everyday, *self._random.choices(everyday, k=steps)]
-        for step in (*plan, self._rebuild_primary, self._accept_primary, self._promote):
+        for step in (*plan, self._refill_primary, self._accept_primary, self._promote):
             step()
             self._world.counts[step.__name__.strip("_")] += 1
             self._world.run(SETTLE_SECONDS)
@@ -124,7 +125,17 @@ class Operator:
         self._do(self._client(SECONDARY), _check)
         self._do(self._client(PRIMARY), _create_shop)
 
+    def _refill_primary(self) -> None:
+        """Replication resumes by itself when the rebuilt primary has all tokens again."""
+        self._rebuild_primary()
+        latest = self._token()
+        for token in self._tokens:
+            self._do(self._client(PRIMARY), partial(_create_and_use, token))
+        self._do(self._client(SECONDARY), partial(_wait_for_copy, latest))
+
     def _accept_primary(self) -> None:
+        """Otherwise it resumes when an operator agrees."""
+        self._rebuild_primary()
         primary, secondary, token = self._client(PRIMARY), self._client(SECONDARY), self._token()
         self._do(primary, partial(_create_and_use, token))
         self._do(secondary, lambda agent: agent.with_token(ROOT).do(Tokens.accept_primary))
@@ -139,7 +150,8 @@ class Operator:
 
     def _token(self) -> Token:
         name = str(UUID(int=self._random.getrandbits(128), version=4))
-        return evolve(SHOP, accessor=name, secret=name)
+        self._tokens.append(evolve(SHOP, accessor=name, secret=name))
+        return self._tokens[-1]
 
     def _client(self, lan: Lan) -> Site:
         return self._world.within(lan)["c1"]
