@@ -86,7 +86,7 @@ class AccessServer:
         token = self._new_token(secret or str(uuid4()), "Bootstrap Token (Global Management)")
         if primary := await self._primary():
             call = call_of(AccessServer.bootstrap, (secret,), {}, "", primary)
-            token = await self._ask_elsewhere(call)
+            token = cast("Token", await self._ask_elsewhere(call))
             await self._enforcement.servers.with_token(token.secret).wait_copied(token.accessor)
             return token
         if forward and (leader := await self._other_leader(caller)):
