@@ -217,12 +217,12 @@ REFUSED: Final = (
 )
 
 
-def _library_versions(fields: list[Any]) -> tuple[int, ...]:
+def _library_versions(fields: list[Any]) -> tuple[int, int]:
     match fields:
         case [[int(used), int(supported)], *_]:
             return used, supported
         case _:
-            return ()
+            return OLDEST_LIBRARY_VERSION, OLDEST_LIBRARY_VERSION
 
 
 def _read_greeting(result: object) -> Greeting:
