@@ -23,6 +23,7 @@ BENCHMARKS = {
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
     "consul": "the registry beside Consul, through its HTTP API and DNS",
+    "subscribers": "a large service with tokens: delay and bytes of its changes, beside Consul",
     "balancer": "the load balancer: its cost in httpx; latency and failures beside round robin",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
     "report": "all tables of benchmarks/results.md, measured again",

@@ -106,7 +106,7 @@ def at(port: int) -> str:
 
 @define
 class Cluster:
-    """Running agents; the last one is the client agent."""
+    """Running agents; the first three are the servers."""
 
     nodes: list[Node]
     sizes: Sizes
@@ -118,7 +118,7 @@ class Cluster:
 
     @property
     def agent(self) -> Node:
-        """The client agent."""
+        """A client agent."""
         return self.nodes[-1]
 
     def ask(self, node: Node, path: str, body: Any = None) -> Any:
@@ -183,7 +183,7 @@ class Cluster:
 
     def settle(self) -> None:
         """Wait until three voters agree on a leader."""
-        servers = self.nodes[:-1]
+        servers = self.nodes[:3]
 
         def have_agreed() -> bool:
             leader, *others = {self.ask(node, "status/leader") for node in servers}
@@ -199,17 +199,17 @@ class Cluster:
 
 
 @contextmanager
-def open_cluster(command: Command, sizes: Sizes, *, acl: bool) -> Iterator[Cluster]:
+def open_cluster(command: Command, sizes: Sizes, *, acl: bool, clients: int = 1) -> Iterator[Cluster]:
     """Start a new cluster, and kill it when the block ends."""
-    nodes = [Node(f"n{number}", number < 3, *free_ports(4)) for number in range(4)]
+    nodes = [Node(f"n{number}", number < 3, *free_ports(4)) for number in range(3 + clients)]
     cluster = Cluster(nodes, sizes, MANAGEMENT_TOKEN if acl else "")
     with TemporaryDirectory(prefix="benchmark-consul-") as directory, ExitStack() as stack:
         for node in nodes:
-            seeds = [at(other.gossip) for other in nodes[:-1] if other is not node]
+            seeds = [at(other.gossip) for other in nodes[:3] if other is not node]
             line = command(node, seeds, Path(directory, node.name), acl)
             log = Path(directory, f"{node.name}.log")
             cluster.start(log, line)
             stack.callback(cluster.kill, log)
         cluster.settle()
-        cluster.wait("four nodes", lambda: len(cluster.ask(cluster.agent, "catalog/nodes")) == 4)
+        cluster.wait("all nodes", lambda: len(cluster.ask(cluster.agent, "catalog/nodes")) == len(nodes))
         yield cluster

@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar, Unpack
 from uuid import uuid4
@@ -32,6 +33,7 @@ from catalog._config.tls import SecretTrust, Trust
 from catalog._members import Member
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
+from catalog._node.subscribers import Subscribers
 from catalog._port.connections import Connections
 from catalog._port.handshake import Handshake
 from catalog._registry.base import BaseRegistry
@@ -520,7 +522,10 @@ class Catalog(BaseCatalog):
         async def lookup(*args: Any, **kwargs: Any) -> Reply[View]:
             return await self.call(Lookups.lookup, *args, **kwargs)
 
-        return Subscribing(Subscription(name, lookup, self.random), self.nursery)
+        # An agent that passes a call on to another data centre would hide the loss of its contact.
+        follow = None if self._datacenter else partial(self.call, Subscribers.follow)
+        heard_at = self._access.heard_at if isinstance(self._access, RemoteAgent) else None
+        return Subscribing(Subscription(name, lookup, self.random, follow, heard_at), self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
         """Follow the keys under a prefix: first all of them, then each change.

@@ -331,7 +331,7 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
         changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
         only if the servers refuse this client, as they do for a wrong secret.
         """
-        return AsyncWatch(*self.inner._encode_query(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
+        return AsyncWatch(self.inner._encode_query(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
     def with_token(self, token: str) -> Client[S]:
         """Return a client that shows this token to a `Guarded` class, on the same connection.

@@ -329,7 +329,7 @@ class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Gene
         changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
         only if the servers refuse this client, as they do for a wrong secret.
         """
-        return BlockingWatch(*self.inner._encode_query(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
+        return BlockingWatch(self.inner._encode_query(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
     def with_token(self, token: str) -> Client[S]:
         """Return a client that shows this token to a `Guarded` class, on the same connection.

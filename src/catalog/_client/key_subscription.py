@@ -8,7 +8,7 @@ from catalog._registry.calls import Reply
 from catalog._registry.keys.part import Keys
 from catalog._registry.keys.values import KeyChange, KeyValue
 from catalog._registry.services.values import ChangeKind
-from catalog._servers.options import ReadOptions
+from catalog._servers.options import Following, ReadOptions
 
 
 class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange]):
@@ -29,6 +29,9 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
 
     async def _fetch(self, options: ReadOptions) -> Reply[tuple[KeyValue, ...]]:
         return await self._catalog.query(options, Keys.tree, self.prefix)
+
+    async def _fetch_next(self) -> Reply[tuple[KeyValue, ...]]:
+        return await self._fetch(Following(after=self.index))
 
     def _key_of(self, row: KeyValue) -> str:
         return row.key

@@ -27,6 +27,7 @@ from catalog._log import log_event
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.route import HomeRoute
+from catalog._node.subscribers import Subscribers
 from catalog._port.connections import Connections
 from catalog._port.identity import OtherCluster
 from catalog._port.network import REGISTRY
@@ -100,9 +101,15 @@ class RemoteAgent:
         """Return the token of `connect`."""
         return self._token
 
+    def heard_at(self) -> float:
+        """Return when the agent last showed a waiting call that it is alive."""
+        return self._connections.heard_at
+
     async def answer(self, call: AgentCall) -> Any:
         """Return the answer of the home, or of any agent if that makes no difference."""
         hold = self._hold
+        if call.offer.method is Subscribers.follow:  # its subscriber must learn of each failure
+            return await self._connections.send(await self._connections.reach(self._anyone()), call)
         if any(
             isinstance(one, ReadOptions) and one.wait_seconds for one in call.arguments.values()
         ):

@@ -4,6 +4,9 @@ A subscription is a loop of blocking reads, and finds the changes by comparing e
 one before. So of several quick changes of one row it reports only their total effect. After an
 error it asks again, and any server can continue.
 
+While all is well, one read waits for minutes, because it would end at once in an outage (see
+`Following`). During and after an outage, and at an agent of 0.6, short reads prove the contact.
+
 If the reader is slow, changes wait up to a limit. Beyond that they are dropped, and the reader gets
 the whole state again.
 """
@@ -23,6 +26,8 @@ from typing import Any, Final, Generic, Self, TypeVar
 import trio
 
 from catalog._log import log_event
+from catalog._node.subscribers import checksum_of
+from catalog._port.errors import ConnectionLost
 from catalog._registry.calls import Reply
 from catalog._registry.services.values import (
     GOSSIP,
@@ -33,10 +38,17 @@ from catalog._registry.services.values import (
     Instance,
     View,
 )
-from catalog._servers.options import CURRENT, Consistency, ReadOptions
+from catalog._servers.options import CURRENT, NOTICE_SECONDS, STALE, Consistency, ReadOptions
 from catalog._unchecked import evolve_unchecked
-from catalog.errors import CatalogError, Indeterminate, NoPath, PermissionDenied, Unavailable
-from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.errors import (
+    CatalogError,
+    Indeterminate,
+    NoPath,
+    PermissionDenied,
+    ProtocolError,
+    Unavailable,
+)
+from catalog.limits import INTERVAL_SECONDS_MIN, WAIT_SECONDS_MAX
 from quorumkit._backoff import pauses
 from quorumkit._errors import reason_of
 from quorumkit._nursery import background_task
@@ -50,9 +62,11 @@ C = TypeVar("C")
 CHANGES_WAITING_MAX = 1024
 """Changes that wait for a slow reader. If there are more, it gets the whole state instead."""
 WAIT_SECONDS: Final = 5.0
-"""The longest wait of one read. Its reply shows that there is still contact."""
+"""The longest wait of a short read. Its reply shows that there is still contact."""
 SILENCE_SECONDS: Final = 7.0
 """The contact counts as lost if a reply is so much later than that."""
+LEADER_SECONDS: Final = 3.0
+"""The first read waits so long for a leader. Then a server without one may answer."""
 RETRY_SECONDS: Final = (0.1, 2.0)
 """The first and the longest pause after an error."""
 VIEWS_MAX: Final = 64
@@ -65,7 +79,10 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
     A subclass reads the rows, and decides in which form its readers get them and their changes.
     """
 
-    def __init__(self, subject: str, random: Random) -> None:
+    def __init__(
+        self, subject: str, random: Random, heard_at: Callable[[], float] | None = None
+    ) -> None:
+        """`heard_at` returns the last sign of life of an agent in another process."""
         self.connected = False
         """True if the last read was answered, and its result was current."""
         self.known = False
@@ -76,6 +93,13 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         self._rows: tuple[Row, ...] = ()
         self._contact = -inf
         """The time at which the last answer was current."""
+        self._heard_at = heard_at or (lambda: inf)
+        self._follows_at = -inf
+        """From this time on, `_fetch_next` may be used."""
+        self._is_complete = False
+        """True if all sources have contributed to the last answer."""
+        self._following_since = inf
+        """When the call of `_fetch_next` that is under way began."""
         self._changes: deque[C] = deque()
         self._needs_view = False
         """True if the reader gets the whole state next."""
@@ -101,6 +125,10 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         """Read all rows."""
 
     @abstractmethod
+    async def _fetch_next(self) -> Reply[tuple[Row, ...]]:
+        """Read all rows with the promises of `Following`."""
+
+    @abstractmethod
     def _key_of(self, row: Row) -> Hashable:
         """Return what identifies a row in successive results."""
 
@@ -112,9 +140,14 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
     def age(self) -> float:
         """Seconds since `view` was last known to be current; `inf` before the first answer.
 
-        It may be a few seconds too low, until the agent has noticed that its server is silent.
+        While nothing changes it stays at about 4 s, which is the time to notice an outage.
         """
-        return trio.current_time() - self._contact
+        return trio.current_time() - self._current_at(self._heard_at())
+
+    def _current_at(self, heard_at: float) -> float:
+        """Return the last time at which the view was certainly current."""
+        unnoticed = min(trio.current_time() - NOTICE_SECONDS, heard_at)
+        return unnoticed if unnoticed >= self._following_since else self._contact
 
     def __aiter__(self) -> Self:
         return self
@@ -180,21 +213,48 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
 
     async def _read(self, wait: float) -> None:
         """Take the next result. Raise `Unavailable` if it is not known to be current."""
-        reply, sent = None, trio.current_time() + wait
-        if self.known:
+        if not self.known:
+            reply, sent = await self._first_reply(), inf
+        elif self.connected and self._is_complete and trio.current_time() >= self._follows_at:
+            reply, sent = await self._follow(), inf
+        else:
+            sent = trio.current_time() + wait
             options = ReadOptions(Consistency.STALE, after=self.index, wait=wait)
-            with trio.move_on_after(wait + SILENCE_SECONDS):
-                reply = await self._fetch(options)
-            if reply is None:
-                raise Unavailable(f"there was no answer within {wait + SILENCE_SECONDS:.0f} s")
-        if reply is None or reply.index < self.index:
+            reply = await _within(wait + SILENCE_SECONDS, self._fetch(options))
+        if reply.index < self.index:
             # Either that server is behind, or the cluster is a new one. Only the leader can tell.
             reply, sent = await self._fetch(CURRENT), inf
         self._take(reply.value, reply.index, is_new=not self.known or reply.index < self.index)
+        self._is_complete = not (reply.cached or reply.partial)
         # If the reply comes after its wait has ended, the rest of the time counts as its age.
         self._contact = max(self._contact, min(sent, trio.current_time()) - reply.age)
-        if not (reply.known_leader or reply.cached or reply.partial):
+        if self._is_complete and not reply.known_leader:
             raise Unavailable("the server that answers has no leader, and may miss changes")
+
+    async def _first_reply(self) -> Reply[tuple[Row, ...]]:
+        """Return a reply with all earlier writes; without a leader, what any server has."""
+        try:
+            return await _within(LEADER_SECONDS, self._fetch(CURRENT))
+        except NoPath:
+            raise
+        except Unavailable:
+            stale = await self._fetch(STALE)
+        return await self._fetch(CURRENT) if stale.known_leader else stale
+
+    async def _follow(self) -> Reply[tuple[Row, ...]]:
+        """Wait for the next reply, and meanwhile count the view as current."""
+        heard_at, self._following_since = inf, trio.current_time()
+        try:
+            return await _within(WAIT_SECONDS_MAX + SILENCE_SECONDS, self._fetch_next())
+        except ConnectionLost as error:
+            heard_at = error.heard_at
+            raise
+        except ProtocolError:  # the agent runs 0.6, or did so a moment ago
+            self._follows_at = trio.current_time() + WAIT_SECONDS_MAX
+        finally:
+            self._contact = self._current_at(min(heard_at, self._heard_at()))
+            self._following_since = inf
+        return await _within(SILENCE_SECONDS, self._fetch(STALE))
 
     def _take(self, rows: tuple[Row, ...], index: int, *, is_new: bool = False) -> None:
         """Replace the rows, and pass on the difference. With `is_new`, pass on all of them."""
@@ -210,10 +270,13 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
     def _difference(self, before: tuple[Row, ...]) -> list[tuple[ChangeKind, Row]]:
         if before is self._rows:
             return []
-        old, changes = {self._key_of(row): row for row in before}, []
+        same = set(map(id, before)).intersection(map(id, self._rows))  # usually almost all
+        old, changes = {self._key_of(row): row for row in before if id(row) not in same}, []
         for row in self._rows:
+            if id(row) in same:
+                continue
             was = old.pop(self._key_of(row), None)
-            if was is not row and was != row:
+            if was != row:
                 changes.append((ChangeKind.ADDED if was is None else ChangeKind.UPDATED, row))
         return [(ChangeKind.REMOVED, row) for row in old.values()] + changes
 
@@ -230,11 +293,18 @@ class Subscription(BaseSubscription[Instance, View, Change]):
     """
 
     def __init__(
-        self, name: str, lookup: Callable[..., Awaitable[Reply[View]]], random: Random
+        self,
+        name: str,
+        lookup: Callable[..., Awaitable[Reply[View]]],
+        random: Random,
+        follow: Callable[[str, int, int], Awaitable[Reply[View]]] | None = None,
+        heard_at: Callable[[], float] | None = None,
     ) -> None:
-        """`lookup` calls `Lookups.lookup` at an agent."""
-        super().__init__(f"service {name}", random)
-        self.name, self._lookup = name, lookup
+        """`lookup` calls `Lookups.lookup` at an agent, and `follow` calls `Subscribers.follow`."""
+        super().__init__(f"service {name}", random, heard_at)
+        self.name, self._lookup, self._follow_at_agent = name, lookup, follow
+        if follow is None:
+            self._follows_at = inf
         self._views: dict[tuple[bool, str | None], View] = {}
         self._is_partial = False
 
@@ -257,6 +327,12 @@ class Subscription(BaseSubscription[Instance, View, Change]):
         is_all_hidden = reply.filtered and not (reply.value.instances or reply.cached)
         if is_all_hidden and self.known and reply.index != self.index:
             self._take((), reply.index)  # report the removals before the denial that follows
+        return evolve_unchecked(reply, value=self._instances_of(reply))
+
+    async def _fetch_next(self) -> Reply[tuple[Instance, ...]]:
+        assert self._follow_at_agent is not None, "else `_follows_at` never comes"
+        checksum = checksum_of(self._rows)
+        reply: Reply[Any] = await self._follow_at_agent(self.name, self.index, checksum)
         return evolve_unchecked(reply, value=self._instances_of(reply))
 
     async def _read(self, wait: float) -> None:
@@ -292,6 +368,12 @@ class Subscription(BaseSubscription[Instance, View, Change]):
     def _present(self, changes: list[tuple[ChangeKind, Instance]]) -> list[Change]:
         changes.sort(key=lambda one: (one[0] is not ChangeKind.REMOVED, one[1].modify_index))
         return [Change(self.index, kind, instance) for kind, instance in changes]
+
+
+async def _within(seconds: float, read: Awaitable[Reply[V]]) -> Reply[V]:
+    with trio.move_on_after(seconds):
+        return await read
+    raise Unavailable(f"there was no answer within {seconds:.0f} s")
 
 
 def answer_of(reply: Reply[View]) -> Answer:

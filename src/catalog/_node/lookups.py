@@ -24,7 +24,7 @@ from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Pairs, Services, Tags, readable
 from catalog._registry.services.values import GOSSIP, RAFT, NodeCheck, NodeView, View
-from catalog._servers.options import CURRENT, Consistency, ReadOptions
+from catalog._servers.options import CURRENT, STALE, Consistency, Following, ReadOptions
 from catalog._servers.servers import Servers
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import CatalogError, NoServers, Unavailable
@@ -207,6 +207,8 @@ class Lookups:
             except Unavailable:
                 if topic not in view.indexes:  # else its first instance has arrived meanwhile
                     raise
+        if isinstance(options, Following):
+            return await self._follow_both(read, options)
         return await self._from_both(read, options)
 
     async def _from_servers(self, read: Read, options: ReadOptions) -> Reply[Any]:
@@ -226,6 +228,21 @@ class Lookups:
                 raft = await self._wait_raft(read, evolve_unchecked(options, after=raft.index))
             reply = self._result(read, self._common(read, raft) if changed.cancel_called else raft)
         return _not_before(reply, after)
+
+    async def _follow_both(self, read: Read, options: Following) -> Reply[Any]:
+        """Like `_from_both`, but do not wait through an outage of the servers."""
+        raft, after = await self._raft(read, STALE), options.after
+        reply = _not_before(self._result(read, raft), after)
+        if reply.index != after or not (reply.known_leader and options.is_known(reply)):
+            return reply
+        known = raft.value
+        of_raft = Following(after=raft.index, is_known=lambda one: bool(one.value == known))
+        with self.view.until_change(read.topic) as changed, trio.move_on_after(options.wait):
+            if self._is_local(read):
+                await trio.sleep_forever()
+            raft = await self._ask(read, of_raft)
+        raft = self._common(read, raft) if changed.cancel_called else raft
+        return _not_before(self._result(read, raft), after)
 
     def _result(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
         """Return both parts together; raise `NoServers` if that would mislead the reader."""

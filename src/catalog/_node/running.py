@@ -32,6 +32,7 @@ from catalog._node.lookups import Lookups
 from catalog._node.reconciler import Reconciler
 from catalog._node.route import HomeRoute
 from catalog._node.server import RunningServer
+from catalog._node.subscribers import Subscribers
 from catalog._port.handshake import Hello
 from catalog._port.network import REGISTRY
 from catalog._port.offers import AgentCall, Offers, call_of
@@ -138,6 +139,7 @@ class RunningNode:
         view = GossipView(self.config, self.gossip, self.agents, self.access.allows_gossip)
         self.access.enforcement.on_change.append(view.reconsider)
         self.lookups = Lookups(self.servers, view, self.agents, self.nursery)
+        self.offers.add(Subscribers(self.lookups, self.access))
         registrar = self.registrar = Registrar(
             self.membership, self.own_servers, view, self._read_node, self.random
         )

@@ -18,8 +18,8 @@ import trio
 from catalog.errors import ProtocolError
 from quorumkit._streams import Bytes, encrypt_for, raw_stream, receive_next, send_now
 
-HELLO, CALL, CANCEL, RESULT, FAILURE, PING = range(6)
-"""The kinds of frames."""
+HELLO, CALL, CANCEL, RESULT, FAILURE, PING, DIFFERENCE = range(7)
+"""The kinds of frames. A `DIFFERENCE` answers a lookup; see `catalog._port.differences`."""
 LENGTH_BYTES: Final = 4
 HEADER: Final = Struct(">BxqH")
 CHUNK_BYTES: Final = 65_536

@@ -27,7 +27,7 @@ def encode_call(call: AgentCall) -> bytes:
     """Return the body of a call's frame; raise `ProtocolError` if it is too large."""
     forms = _forms(call.offer.method)
     arguments = {name: forms[name].plain(value) for name, value in call.arguments.items()}
-    return _dumps([call.token, call.datacenter, arguments], CALL_BYTES_MAX)
+    return dumps([call.token, call.datacenter, arguments], CALL_BYTES_MAX)
 
 
 def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCall:
@@ -47,10 +47,10 @@ def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCal
 def encode_result(offer: Offer, result: Any) -> bytes:
     """Return the body of a result's frame; raise `ProtocolError` if it is too large."""
     form = _forms(offer.method)["return"]
-    if not _is_lookup(offer.method):
-        return _dumps(form.plain(result), RESULT_BYTES_MAX)
+    if not is_lookup(offer.method):
+        return dumps(form.plain(result), RESULT_BYTES_MAX)
     parts = encode_instances(result.value.name, result.value.instances)
-    return _dumps([form.plain(_with_instances(result, ())), parts], RESULT_BYTES_MAX)
+    return dumps([form.plain(with_instances(result, ())), parts], RESULT_BYTES_MAX)
 
 
 def decode_result(offer: Offer, body: bytes) -> Any:
@@ -58,20 +58,22 @@ def decode_result(offer: Offer, body: bytes) -> Any:
     form = _forms(offer.method)["return"]
     try:
         plain = cbor2.loads(body, **options_for_values(len(body)))
-        if not _is_lookup(offer.method):
+        if not is_lookup(offer.method):
             return form.typed(plain)
         reply, parts = form.typed(plain[0]), plain[1]
-        return _with_instances(reply, decode_instances(reply.value.name, parts))
+        return with_instances(reply, decode_instances(reply.value.name, parts))
     except Exception as error:
         raise ProtocolError(f"the result of {offer.name} is not valid: {error!r:.300}") from error
 
 
 @cache
-def _is_lookup(method: Callable[..., Any]) -> bool:
+def is_lookup(method: Callable[..., Any]) -> bool:
+    """Return whether an offered method returns the instances of a service."""
     return bool(get_type_hints(method).get("return") == Reply[View])
 
 
-def _with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
+def with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
+    """Return the same reply with other instances."""
     return evolve_unchecked(reply, value=evolve_unchecked(reply.value, instances=instances))
 
 
@@ -81,7 +83,8 @@ def _forms(method: Callable[..., Any]) -> dict[str, quorum.Form]:
     return {name: quorum.Form(hints.get(name, Any)) for name in (*names, "return")}
 
 
-def _dumps(plain: object, bytes_max: int) -> bytes:
+def dumps(plain: object, bytes_max: int) -> bytes:
+    """Return the body of a frame; raise `ProtocolError` if it is too large."""
     data = cbor2.dumps(plain)
     if len(data) > bytes_max:
         raise ProtocolError(f"a message has {len(data)} bytes; the limit is {bytes_max}")

@@ -20,11 +20,23 @@ from attrs import Factory, define
 
 from catalog._log import log_event
 from catalog._port import codec
-from catalog._port.channel import CALL, CANCEL, FAILURE, FAULTS, HELLO, PING, Frame, FrameStream
+from catalog._port.channel import (
+    CALL,
+    CANCEL,
+    DIFFERENCE,
+    FAILURE,
+    FAULTS,
+    HELLO,
+    PING,
+    Frame,
+    FrameStream,
+)
+from catalog._port.differences import ReceivedLookups
 from catalog._port.errors import ConnectionLost, Unreachable, error_of
 from catalog._port.handshake import CALLS, Handshake, Hello
 from catalog._port.identity import ClusterIdentity
 from catalog._port.offers import AgentCall, Method, call_of
+from catalog._registry.calls import Reply
 from catalog.errors import CatalogError, NoServers
 from quorumkit._addresses import Address, format_address
 from quorumkit._backoff import pauses
@@ -57,7 +69,7 @@ NO_SERVER: Final = (
 @define(eq=False)
 class _Pending:
     ended: trio.Event = Factory(trio.Event)
-    answer: Frame | None = None
+    answer: Frame | Reply[Any] | None = None
 
 
 @define(eq=False)
@@ -78,6 +90,7 @@ class Connection:
         self._address, self._identity, self._their_id = address, identity, cluster_id
         self._numbers = count(1)
         self._pending: dict[int, _Pending] = {}
+        self._lookups = ReceivedLookups()
         self._is_retired = False
         self.ended = trio.Event()
 
@@ -86,8 +99,13 @@ class Connection:
         """True if the next call can be sent by this connection."""
         return not self._is_retired and self._identity.accepts(self._their_id)
 
-    async def call(self, name: str, body: bytes) -> bytes:
-        """Send an encoded call, and return its encoded result."""
+    @property
+    def heard_at(self) -> float:
+        """When the agent last sent anything; `inf` if no call waits for it."""
+        return self._channel.heard_at if self._pending else inf
+
+    async def call(self, name: str, body: bytes) -> bytes | Reply[Any]:
+        """Send an encoded call, and return its result: encoded, unless it came as a difference."""
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._channel.room()
         if self.ended.is_set():
@@ -104,9 +122,13 @@ class Connection:
                 if self._channel.heard_at <= sent_at <= trio.current_time() - LATE_SECONDS:
                     self._is_retired = True
         if pending.answer is None:
-            raise ConnectionLost(
+            lost = ConnectionLost(
                 f"contact with the agent at {self._address} was lost before it answered"
             )
+            lost.heard_at = self._channel.heard_at
+            raise lost
+        if isinstance(pending.answer, Reply):
+            return pending.answer
         if pending.answer.kind == FAILURE:
             raise error_of(pending.answer)
         return pending.answer.body
@@ -157,8 +179,9 @@ class Connection:
         if self._their_id and self._their_id != self._identity.id:
             self._identity.check(self._their_id)  # either may have moved on since the call
             self._identity.follow(self._their_id)  # gossip may not have told of a recovery yet
+        answer = self._lookups.decode(frame.body) if frame.kind == DIFFERENCE else frame
         if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
-            pending.answer = frame
+            pending.answer = answer
             pending.ended.set()
 
 
@@ -187,6 +210,11 @@ class Connections:
         self._racers = trio.lowlevel.ParkingLot()
         """The tasks that wait for the end of any attempt."""
 
+    @property
+    def heard_at(self) -> float:
+        """When the most silent of the agents for which calls wait last sent anything."""
+        return min((one.heard_at for one in self._open.values()), default=inf)
+
     async def call(
         self, address: Address, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
@@ -198,7 +226,8 @@ class Connections:
         """Send a call to one agent, and return its result."""
         body = codec.encode_call(call)
         connection = self._open[await self.reach([address])]
-        return codec.decode_result(call.offer, await connection.call(call.offer.name, body))
+        result = await connection.call(call.offer.name, body)
+        return result if isinstance(result, Reply) else codec.decode_result(call.offer, result)
 
     async def send_to_any(
         self, addresses: Callable[[], Iterable[Address]], call: AgentCall, hold: float

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from catalog import errors
@@ -16,6 +17,9 @@ class Unreachable(errors.NoServers):
 
 class ConnectionLost(errors.Indeterminate):
     """A call was sent, and no answer came."""
+
+    heard_at = -inf
+    """When the agent last sent anything, on trio's clock."""
 
 
 CODES: Final[dict[str, type[Exception]]] = {

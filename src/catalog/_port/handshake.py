@@ -27,8 +27,10 @@ from quorumkit._versions import Versions, negotiate
 
 MAGIC: Final = b"CAT1"
 """The first bytes of every connection, so that one port can serve several protocols."""
-VERSIONS: Final = Versions(4, 4)
-"""Release 0.5 has version 3."""
+VERSIONS: Final = Versions(4, 5)
+"""Release 0.5 has version 3, and 0.6 has version 4."""
+DIFFERENCES_SINCE: Final = 5
+"""The first version in which a lookup is answered by a `DIFFERENCE`."""
 HELLO_BYTES_MAX: Final = 4096
 CALLS: Final = ""
 """The purpose of a connection for offered methods."""
@@ -64,6 +66,11 @@ class Hello:
     def for_program(self) -> bool:
         """True if the connection serves a program, directly or through agents."""
         return self.is_relayed or not self.name
+
+    @property
+    def common_version(self) -> int:
+        """The version that is used with the sender, once the handshake has accepted it."""
+        return min(self.versions.newest, VERSIONS.newest)
 
     def to_frame(self) -> Frame:
         """Return the frame. A later release may add fields to its body."""

@@ -7,7 +7,7 @@ encoding is used only for the very object that it was made of, so nothing has to
 from __future__ import annotations
 
 from functools import cache
-from typing import Final
+from typing import Final, TypeAlias
 
 import cbor2
 
@@ -19,15 +19,20 @@ SERVICES_MAX: Final = 256
 BYTES_MAX: Final = 4 << 20
 """The limits for the services whose last instances one process keeps, and for their encodings."""
 
-_last: Final[dict[str, tuple[tuple[Instance, ...], list[bytes]]]] = {}
+Encoded: TypeAlias = tuple[tuple[Instance, ...], list[bytes]]
+"""Instances, and the encoding of each."""
+
+_last: Final[dict[str, Encoded]] = {}
 """By the name of the service. An entry never changes, so that threads need no lock."""
 
 
-def encode_instances(service: str, instances: tuple[Instance, ...]) -> list[bytes]:
-    """Return the encoding of each instance."""
+def encode_instances(
+    service: str, instances: tuple[Instance, ...], earlier: Encoded = ((), [])
+) -> list[bytes]:
+    """Return the encoding of each instance. Those in `earlier` are not encoded again either."""
     before, parts = _last.get(service, ((), []))
     if instances is not before:
-        known = dict(zip(map(id, before), parts, strict=True))
+        known = dict(zip(map(id, (*before, *earlier[0])), (*parts, *earlier[1]), strict=True))
         parts = [known.get(id(one)) or cbor2.dumps(_form().plain(one)) for one in instances]
         _keep(service, instances, parts)
     return parts

@@ -19,9 +19,10 @@ import trio
 from catalog._config.tls import check_role
 from catalog._log import log_event
 from catalog._port import codec
-from catalog._port.channel import CALL, CANCEL, FAULTS, PING, RESULT, Frame, FrameStream
+from catalog._port.channel import CALL, CANCEL, DIFFERENCE, FAULTS, PING, RESULT, Frame, FrameStream
+from catalog._port.differences import SentLookups
 from catalog._port.errors import failure_of
-from catalog._port.handshake import CALLS, GaveUp, Handshake, Hello, refuse
+from catalog._port.handshake import CALLS, DIFFERENCES_SINCE, GaveUp, Handshake, Hello, refuse
 from catalog._port.offers import CALLER_ADDRESS, AgentCall, Offers
 from catalog._turns import take_turn
 from catalog.errors import CatalogError, Overloaded, ProtocolError
@@ -141,6 +142,7 @@ class _Calls:
     def __init__(self, serving: Serving, answer: Answer, offers: Offers, caller: Hello) -> None:
         self._serving, self._answer, self._offers, self._caller = serving, answer, offers, caller
         self._under_way: dict[int, trio.CancelScope] = {}
+        self._lookups = SentLookups() if caller.common_version >= DIFFERENCES_SINCE else None
         self._told_id, self._progress_at = serving.handshake.identity.id, -inf
 
     async def run(self, _hello: Hello, accept: Accept) -> None:
@@ -185,8 +187,11 @@ class _Calls:
                 result = await self._answer(call)
                 await channel.room()
                 self._tell_id(channel)
-                body = codec.encode_result(call.offer, result)
-                channel.put(Frame(RESULT, frame.number, body=body))
+                if self._lookups is not None and codec.is_lookup(call.offer.method):
+                    kind, body = DIFFERENCE, self._lookups.encode(call, result)
+                else:
+                    kind, body = RESULT, codec.encode_result(call.offer, result)
+                channel.put(Frame(kind, frame.number, body=body))
         except Exception as error:  # noqa: BLE001 - the caller gets any error
             channel.put(_failure(frame, error))
         finally:

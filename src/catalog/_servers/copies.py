@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from catalog._registry.calls import Reply
+from catalog._servers.options import NOTICE_SECONDS
 from catalog._turns import current_turns
 
 UNUSED_MAX: Final = 512
@@ -52,7 +53,8 @@ class Copy:
         self.connected = False
         """True while a server with a leader reports the changes."""
         self.current_at = -inf
-        """The last time at which it was connected."""
+        """The last time at which it was known to be current."""
+        self._replied_at = -inf
         self.lost_at = trio.current_time()
         """When it began, or else when it last lost its server."""
         self.begun = trio.Event()
@@ -83,7 +85,8 @@ class Copy:
             with self.scope:
                 async for reply in self.source:
                     self.rewinds += self.reply is not None and reply.index < self.reply.index
-                    self.reply, self.connected, self.current_at = reply, True, trio.current_time()
+                    self.reply, self.connected = reply, True
+                    self.current_at = self._replied_at = trio.current_time()
                     self.answered.set()
                     current_turns().let_in(self._waiting)
         except Exception as error:  # noqa: BLE001 - its readers get it
@@ -97,6 +100,8 @@ class Copy:
         self.connected = self.reply is not None and self.source.connected
         if self.connected:
             self.current_at = trio.current_time()
+        elif was_connected:  # the outage began before it was noticed
+            self.current_at = max(self._replied_at, trio.current_time() - NOTICE_SECONDS)
         if self.connected != was_connected:
             self.lost_at = trio.current_time()
             current_turns().let_in(self._waiting)

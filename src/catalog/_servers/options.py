@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import enum
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from attrs import field, frozen
 from attrs.validators import instance_of
@@ -45,6 +46,23 @@ class ReadOptions:
     def wait_seconds(self) -> float:
         """Seconds for which the read may wait for a change."""
         return 0.0 if self.after is None else self.wait
+
+
+NOTICE_SECONDS: Final = 4.0
+"""A watch notices within this time that its server is silent, or has lost its leader."""
+
+
+@frozen
+class Following(ReadOptions):
+    """The options of a subscriber, which takes the silence of its read as proof of no change.
+
+    The read ends as soon as the result changes or its watch loses contact. If there is no such
+    watch, it ends within `NOTICE_SECONDS`. These options never leave their process.
+    """
+
+    consistency: Consistency = Consistency.STALE
+    is_known: Callable[[Any], bool] = field(default=lambda _reply: True, kw_only=True)
+    """Tells whether the subscriber has a reply with its index, which permissions may change."""
 
 
 CURRENT: Final = ReadOptions()

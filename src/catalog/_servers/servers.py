@@ -30,7 +30,7 @@ from catalog._registry.calls import Reply
 from catalog._registry.indexes import Indexes
 from catalog._servers.copies import Copies, Copy
 from catalog._servers.no_ops import NO_OP_RESULTS, is_no_op
-from catalog._servers.options import Consistency, ReadOptions
+from catalog._servers.options import NOTICE_SECONDS, Consistency, Following, ReadOptions
 from catalog._servers.route import Handle, Route
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import (
@@ -149,6 +149,8 @@ class Servers:
         ask = partial(self._ask, options, query, args, kwargs)
         if options.after is not None:
             with self.following(REPEAT_SECONDS, query, *args, **kwargs) as copy:
+                if isinstance(options, Following):
+                    return await _follow(copy, ask, options.after, options)
                 return await self._wait(copy, ask, options.after, options)
         if options.max_age is not None:
             with self.following(CACHE_SECONDS, query, *args, **kwargs) as copy:
@@ -329,6 +331,29 @@ class Results(AsyncIterator[T], Generic[T]):
 
 def nothing(_registry: object) -> None:
     """Be the query of a read that only waits for a replica, or measures its age."""
+
+
+async def _follow(
+    copy: Copy, ask: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
+) -> Reply[T]:
+    """Return the next reply for a subscriber; see `Following`."""
+
+    def is_watching() -> bool:
+        return copy.connected and copy.reply is not None and copy.reply.index >= after
+
+    with trio.move_on_after(NOTICE_SECONDS / 2):
+        await copy.until(is_watching)
+    if not is_watching():
+        with trio.move_on_after(NOTICE_SECONDS / 2):
+            return await ask()
+        raise Unavailable(f"no server has answered within {NOTICE_SECONDS:g} s")
+    first = copy.reply
+    assert first is not None, "it is watching"
+    if first.index == after and options.is_known(first):
+        with trio.move_on_after(options.wait):
+            await copy.until(lambda: copy.reply is not first or not copy.connected)
+    reply = copy.reply or first
+    return reply if copy.connected else evolve_unchecked(reply, age=copy.age)
 
 
 async def _until_above(copy: Copy, after: int) -> None:

@@ -6,6 +6,8 @@ client, or copied for a caller in this process. Two kinds of work leave the loop
 - A query that was slow at its last run, or whose speed is not known yet, runs in a thread.
 - A large result is encoded by the `Offloader`, or copied in a thread.
 
+Equal calls of clients wait for one encoding of a large result, however many they are.
+
 Commands change the object in place, so this server applies none while a thread reads it.
 """
 
@@ -20,19 +22,20 @@ from time import perf_counter
 from typing import Any, Final
 
 import trio
-from attrs import define
+from attrs import Factory, define
 
 from quorum._calls.batches import Postponed
 from quorum._core.messages import Index
 from quorum._machine.child_process import ChildLost
-from quorum._machine.state_machine import ServerTraceback
+from quorum._machine.state_machine import ServerTraceback, SnapshotData
 from quorum._objects.commands import Path
 from quorum._objects.failures import details_of
 from quorum._objects.guarded import Call, Guarded, check_call, is_operator, run_as
 from quorum._objects.immutable import Immutable, LastAnswers
-from quorum._objects.large_results import is_large, is_simulated
+from quorum._objects.large_results import digest_of_answer, is_large, is_simulated
 from quorum._objects.object_graph import SCALARS
 from quorum._objects.replicated_object import Replicated, part_of
+from quorum._objects.rows import Patch, RowPlace, Rows
 from quorum._trio.server import Server, loop_of, refuse_if_outvoted
 from quorum.errors import CommandFailed, Denied, ProposalError, QuorumError
 
@@ -62,13 +65,20 @@ class Query:
     caller: str = ""
     """See `Call.caller`."""
     host: str = ""
-    request: bytes = b""
-    """The call as its client has encoded it."""
+    keys: tuple[bytes, ...] = ()
+    """Identify a client's call in `LastAnswers`. The first is the call as it was sent."""
+    place: RowPlace | None = None
+    """If given, the result is exported as `Rows`, which `QueryRunner.patch` encodes."""
 
     @property
     def code(self) -> object:
         """Identifies the function. It is the same for all lambdas that one expression makes."""
         return getattr(self.function, "__code__", type(self.function))
+
+    @property
+    def identity(self) -> Hashable:
+        """Equal for the calls that get the same encoded answer from one state; else None."""
+        return (self.keys[0], self.host) if self.keys and self.place is None else None
 
     def run(self, last_index: int, state: Any) -> Any:
         """Return the function's result, which may be a part of the state."""
@@ -89,13 +99,29 @@ class Query:
 
     def export(self, result: Any) -> Any:
         """Return the result in a form that later commands do not change."""
+        if (rows := self._rows_of(result)) is not None:
+            return rows
         if self.encode is not None:
             return self.encode(result)
         return result if _needs_no_copy(result) else deepcopy(result)
 
     def is_slow_to_export(self, result: Any) -> bool:
         """Return whether `export` should run outside the event loop."""
-        return not (self.encode is None and _needs_no_copy(result)) and is_large(result)
+        is_cheap = _needs_no_copy(result) if self.encode is None else self._rows_of(result)
+        return not is_cheap and is_large(result)
+
+    def _rows_of(self, result: Any) -> Rows | None:
+        return None if self.place is None else self.place.rows_of(result)
+
+
+@define
+class _Encoding:
+    """The work on a large answer, for which equal calls wait."""
+
+    ended: trio.Event = Factory(trio.Event)
+    index: Index = -1
+    """The result is from the state at this entry; -1 if there is no answer."""
+    answer: Any = None
 
 
 class QueryRunner:
@@ -106,6 +132,7 @@ class QueryRunner:
         self._seconds: dict[Hashable, float] = {}
         """The duration of the last run of each function."""
         self._last_answers = LastAnswers()
+        self._encodings: dict[Hashable, _Encoding] = {}
         self._slow_turn = trio.Lock()
         self._offloaded = trio.CapacityLimiter(OFFLOADED_MAX)
         self._is_simulated = is_simulated()
@@ -153,9 +180,9 @@ class QueryRunner:
         if may_be_slow:
             raise Postponed(partial(self._answer_slowly, query))
         result = self._run_timed(query, code)
-        if (answer := self._last_answers.answer_for(query.request, result)) is not None:
+        if (answer := self._last_answer(query, result)) is not None:
             return answer
-        if query.is_slow_to_export(result):
+        if query.identity in self._encodings or query.is_slow_to_export(result):
             index = self.server.applied_index
             raise Postponed(partial(self._export_large, query, result, index))
         return self._keep(query, result, query.export(result))
@@ -168,10 +195,35 @@ class QueryRunner:
             return deepcopy(answer)
         return await trio.to_thread.run_sync(deepcopy, answer, limiter=self._offloaded)
 
+    async def patch(self, query: Query, rows: Rows, base: Rows | None) -> Patch:
+        """Encode a result for the clients that have `base`, or else for any client."""
+        spans, result = rows.changes_since(base)
+        if spans is not None:
+            return Patch(rows, base, spans, await self._encode_copy(query, (), result))
+        body = await self._encode_copy(query, query.keys, result)
+        rows.digest = rows.digest or digest_of_answer(body)
+        return Patch(rows, None, None, body)
+
+    async def _encode_copy(self, query: Query, keys: tuple[bytes, ...], result: Any) -> bytes:
+        """Encode a result that is no part of the state, so that commands need not wait."""
+        assert query.encode is not None
+        answer, encode = self._last_answers.answer_for(keys, result), partial(query.encode, result)
+        if answer is None and not is_large(result):
+            answer = encode()
+        while answer is None:
+            async with self._offloaded:
+                answer = self._last_answers.answer_for(keys, result)
+                answer = answer or await self._collect(await self._loop.offloader.run(encode))
+        self._last_answers.keep(keys, result, answer)
+        return answer
+
+    def _last_answer(self, query: Query, result: Any) -> bytes | None:
+        return None if query.place else self._last_answers.answer_for(query.keys, result)
+
     def _keep(self, query: Query, result: Any, answer: Any) -> Any:
         """Return an exported result, and remember it if it is for a client."""
-        if query.request:
-            self._last_answers.keep(query.request, result, answer)
+        if type(answer) is bytes and query.keys:
+            self._last_answers.keep(query.keys, result, answer)
         return answer
 
     def _run_timed(self, query: Query, code: Hashable) -> Any:
@@ -195,24 +247,48 @@ class QueryRunner:
         return await (self.answer(query) if is_quick else self._export_large(query, result, index))
 
     async def _export_large(self, query: Query, result: Any, index: Index) -> Any:
-        """Export the result from the state at `index`. If the state is another, run the query."""
-        offloader = self._loop.offloader
+        """Export the result from the state at `index`, or that from a later state."""
+        if (call := query.identity) is None:
+            return (await self._offload(query, result, index))[0]
+        while (ahead := self._encodings.get(call)) is not None:
+            await ahead.ended.wait()
+            if ahead.index >= index:
+                return ahead.answer
+        own = self._encodings[call] = _Encoding()
+        try:
+            own.answer, own.index = await self._offload(query, result, index)
+        finally:
+            del self._encodings[call]
+            own.ended.set()
+        return own.answer
+
+    async def _offload(self, query: Query, result: Any, index: Index) -> tuple[Any, Index]:
+        """Return the exported result and its index. If the state is another now, run the query."""
         async with self._offloaded:
-            if (answer := self._last_answers.answer_for(query.request, result)) is not None:
-                return answer  # an equal call was ahead of this one
+            if (answer := self._last_answer(query, result)) is not None:
+                return answer, index  # another token has had the same result
             async with self._loop.paused():
                 refuse_if_outvoted(self.server)
                 if index != self.server.applied_index:
+                    index = self.server.applied_index
                     result = await _in_thread(self._run_timed, query, query.code)
+                    if (answer := self._last_answer(query, result)) is not None:
+                        return answer, index
                 if query.encode is None:
-                    return await _in_thread(query.export, result)
-                data = await offloader.run(partial(query.encode, result))
-            try:
-                with suppress(ChildLost):
-                    return self._keep(query, result, await offloader.collect(data))
-            except ValueError as error:  # a child process reports only the text of its error
-                raise TypeError(str(error)) from None
-        return await self._export_large(query, result, index)  # the offloader now uses a thread
+                    return await _in_thread(query.export, result), index
+                data = await self._loop.offloader.run(partial(query.encode, result))
+            if (answer := await self._collect(data)) is not None:
+                return self._keep(query, result, answer), index
+        return await self._offload(query, result, index)  # the offloader now uses a thread
+
+    async def _collect(self, data: SnapshotData) -> bytes | None:
+        """Return the answer of the offloader; None if its child process is lost."""
+        try:
+            return await self._loop.offloader.collect(data)
+        except ChildLost:
+            return None
+        except ValueError as error:  # a child process reports only the text of its error
+            raise TypeError(str(error)) from None
 
 
 def _needs_no_copy(result: object) -> bool:

@@ -4,8 +4,9 @@ A server runs the queries again after commands. Three rules keep that cheap. The
 result, but never lose the last one.
 
 1. Equal watches share one run. Their callers sleep until the result differs.
-2. The watches of one function form a *group*, which has one task. The groups divide `TIME_SHARE`
-   equally, and each rests when it has used its part. So a costly query does not hold up the others.
+2. The watches of one function form a *group*, which has one task. The busy groups divide
+   `TIME_SHARE` equally, and so do the busy watches of a group. A watch waits only if both its group
+   and it have used up their parts, and cheap ones run first. So a costly one delays only itself.
 3. A watch that has read topics is skipped until one of them changes; see `objects.listeners`.
 """
 
@@ -15,6 +16,7 @@ from collections.abc import Hashable
 from contextlib import suppress
 from contextvars import Context
 from itertools import count
+from math import inf
 from operator import attrgetter, eq
 from threading import current_thread, main_thread
 from typing import Any, Final, NamedTuple
@@ -24,8 +26,10 @@ from attrs import define, field
 
 from quorum._calls.queries import Query, QueryRunner
 from quorum._core.messages import Index
+from quorum._objects.immutable import Immutable
 from quorum._objects.large_results import digest_of_answer, is_large
 from quorum._objects.listeners import Listener, returns_table
+from quorum._objects.rows import Rows
 from quorum._objects.topics import EVERYTHING, Topic, noting_reads
 from quorum._trio.server import loop_of
 from quorum.errors import QuorumError
@@ -36,14 +40,14 @@ TIME_SHARE: Final = 0.25
 BURST_SECONDS: Final = 0.05
 """A group may save up its share of this much time, so that cheap queries run without a delay."""
 
+SLICE_SECONDS: Final = 0.01
+"""After running queries for so long, a group lets other tasks run, and looks for cheaper work."""
+
 REST_SECONDS_MAX: Final = 10.0
 """The longest rest after one run, which may have been slow because the process was paused."""
 
 UNUSED_SECONDS: Final = 2.0
 """A watch without callers is kept this long, because they usually ask again at once."""
-
-KEPT_BYTES_MAX: Final = 64 << 10
-"""Of a larger encoded result only the digest is kept, so that idle watches need little memory."""
 
 _UNKNOWN: Final = object()
 
@@ -55,10 +59,22 @@ class Update(NamedTuple):
     """The state had at least this entry."""
     answer: Any
     fingerprint: Any
-    """Equal for equal results: the digest of an encoded answer, or else a list of the answer."""
+    """Equal for equal results: their `Rows`, the digest of their encoding, or `[answer]`."""
 
 
 _NO_RESULT: Final = Update(-1, _UNKNOWN, _UNKNOWN)
+
+
+@define
+class _Budget:
+    """Keeps some work to a share of the time."""
+
+    rests_until: float = -inf
+
+    def spend(self, began: float, ended: float, share: float) -> None:
+        """Count a piece of work, and postpone the next one accordingly."""
+        earliest = max(self.rests_until, began - BURST_SECONDS)
+        self.rests_until = min(earliest + (ended - began) / share, ended + REST_SECONDS_MAX)
 
 
 @define(eq=False)
@@ -66,6 +82,8 @@ class _Caller:
     seen: Any
     """The fingerprint of the result that the caller has."""
     index_min: Index
+    run_min: int = 0
+    """The first run that began after this call. An earlier one may be older than `seen`."""
     woken: trio.Event = field(factory=trio.Event)
     update: Update | None = None
 
@@ -78,6 +96,14 @@ class _SharedWatch:
     number: int = field(factory=count().__next__)
     """Rises with each new watch."""
     last: Update = _NO_RESULT
+    """Without its answer, so that idle watches need little memory."""
+    runs: int = 0
+    """How many runs have begun."""
+    is_wanted: bool = False
+    """True if a caller waits for a run, even without a new entry."""
+    seconds: float = 0.0
+    """The duration of the last run."""
+    budget: _Budget = field(factory=_Budget)
     callers: dict[_Caller, None] = field(factory=dict)
     new_callers: dict[_Caller, None] = field(factory=dict)
     """Those of the callers that are not known to have the `last` result."""
@@ -93,7 +119,7 @@ class _SharedWatch:
         """
         last = self.last
         if await trio.to_thread.run_sync(eq, last.fingerprint, update.fingerprint):
-            update = last._replace(applied=update.applied)  # the callers have this very object
+            update = update._replace(fingerprint=last.fingerprint)  # the callers have this object
         is_equal = {id(last.fingerprint): update.fingerprint is last.fingerprint}
         for caller, seen in [(each, each.seen) for each in self.callers]:
             if id(seen) not in is_equal:
@@ -106,21 +132,24 @@ class _SharedWatch:
         return update
 
     def publish(self, update: Update) -> None:
-        """Keep a result, and wake the callers that have another one."""
+        """Wake the callers for which a result is news, and is not older than their own."""
         if update.fingerprint != self.last.fingerprint:
             self.new_callers = dict(self.callers)
+        is_equal: dict[int, bool] = {}  # most callers have the same object, so compare it once
         for caller in list(self.new_callers):
-            self.offer(caller, update)
-        is_kept = self.query.encode is None or len(update.answer) <= KEPT_BYTES_MAX
-        self.last = update if is_kept else update._replace(answer=_UNKNOWN)
+            if id(caller.seen) not in is_equal:
+                is_equal[id(caller.seen)] = caller.seen == update.fingerprint
+            if is_equal[id(caller.seen)]:
+                del self.new_callers[caller]
+            elif update.applied >= caller.index_min and self.runs >= caller.run_min:
+                caller.update = update
+                self.release(caller)
+        self.last = update._replace(answer=_UNKNOWN)
 
-    def offer(self, caller: _Caller, update: Update) -> None:
-        """Wake a new caller if this result is news, and is not older than the caller's own."""
-        if caller.seen == update.fingerprint:
-            del self.new_callers[caller]
-        elif update.applied >= caller.index_min:
-            caller.update = update
-            self.release(caller)
+    def base(self) -> Rows | None:
+        """Return the result that most callers probably have."""
+        seen = next((caller.seen for caller in self.callers), None)
+        return seen if isinstance(seen, Rows) else None
 
     def release(self, caller: _Caller) -> None:
         """End the wait of a caller."""
@@ -189,22 +218,25 @@ class _Group:
         self._idle = trio.CancelScope()
         """Cancelled to make the task look at its watches without a new entry."""
         self._now = trio.lowlevel.current_clock().current_time
-        self._rests_until = self._now() - BURST_SECONDS
+        self.budget = _Budget()
+        self._planning = _Budget()
+        """Limits the time for finding the outdated watches, which is needed after each entry."""
+        self._busy: set[_SharedWatch] = set()
+        """The watches that have been due since the group last had time to spare."""
 
     async def wait(self, key: Hashable, query: Query, caller: _Caller) -> None:
         """Add a caller to the watch with this key, until it is woken."""
         watch = self.watches.get(key) or self.watches.setdefault(key, _SharedWatch(query))
         watch.callers[caller] = watch.new_callers[caller] = None
         try:
-            last = watch.last
-            if self._is_outdated(watch) or (
-                last.answer is _UNKNOWN and last.fingerprint != caller.seen
-            ):
-                watch.last = last._replace(applied=-1)
+            # The last result is never handed out. If the query reads a clock, the caller's may be
+            # newer although no entry has been applied.
+            if self._is_outdated(watch) or watch.last.fingerprint != caller.seen:
+                caller.run_min, watch.is_wanted = watch.runs + 1, True
                 self._wake(watch)
                 self._idle.cancel()
             else:
-                watch.offer(caller, last._replace(applied=self._server.applied_index))
+                del watch.new_callers[caller]
             await caller.woken.wait()
         finally:
             watch.release(caller)
@@ -219,6 +251,7 @@ class _Group:
                 if not watch.callers and watch.used_at <= began:
                     self._wake(watch)
                     self._awake.remove(watch)
+                    self._busy.discard(watch)
                     del self.watches[key]
 
     def close(self) -> None:
@@ -228,39 +261,85 @@ class _Group:
             watch.give_up()
 
     async def _run_round(self, deadline: float) -> None:
-        """Run the outdated queries, and wait for a reason to do so again."""
-        index, began = self._server.applied_index, self._now()
-        self._idle = trio.CancelScope(deadline=deadline)
+        """Run the outdated queries that need not rest, and wait for a reason to do so again."""
+        index, idle = self._server.applied_index, trio.CancelScope(deadline=deadline)
+        self._idle = idle
+        due = await self._plan()
+        slice_ends = self._now() + SLICE_SECONDS
+        for watch in due:
+            rests_until = min(watch.budget.rests_until, self.budget.rests_until)
+            if rests_until > self._now():
+                idle.deadline = min(idle.deadline, rests_until)
+            elif watch.callers:
+                await self._run(watch)
+            if self._now() >= slice_ends:
+                await trio.lowlevel.checkpoint()
+                if (
+                    index != self._server.applied_index
+                    and self._now() >= self._planning.rests_until
+                ):
+                    return
+                slice_ends = self._now() + SLICE_SECONDS
+        with idle:
+            await self._server.wait_applied(index + 1)
+
+    async def _plan(self) -> list[_SharedWatch]:
+        """Return the outdated watches, the cheapest first."""
+        if self._planning.rests_until > self._now():
+            await trio.sleep_until(self._planning.rests_until)
+        began = self._now()
         self._wake_changed()
         due = [each for each in self._awake if each.callers and self._is_outdated(each)]
         # The order of a set depends on addresses in memory, but a simulation must be repeatable.
-        for watch in sorted(due, key=attrgetter("number")):
-            try:
-                await self._refresh(watch)
-            except Exception:  # noqa: BLE001 - the query is the application's code
-                watch.give_up()
-            except SystemExit:
-                if current_thread() is main_thread():  # it may come from a signal handler
-                    raise
-                watch.give_up()
-            began = await self._rest(began)
-        await self._rest(began)
-        with self._idle:
-            await self._server.wait_applied(index + 1)
+        due.sort(key=attrgetter("seconds", "number"))
+        if self.budget.rests_until <= began:
+            self._busy.clear()
+        self._busy.update(due)
+        self._planning.spend(began, self._now(), self._share() / 2)
+        return due
+
+    def _share(self) -> float:
+        """Return the part of the server's time that this group may take at present."""
+        now = self._now()
+        others = (each for each in self._groups.values() if each is not self)
+        return TIME_SHARE / (1 + sum(each.budget.rests_until > now for each in others))
 
     def _is_outdated(self, watch: _SharedWatch) -> bool:
         """Return whether the result may have changed since the last run."""
         if watch.topics:
             return not watch.topics.isdisjoint(self._listener.changed)
-        return watch.last.applied != self._server.applied_index
+        return watch.is_wanted or watch.last.applied != self._server.applied_index
+
+    async def _run(self, watch: _SharedWatch) -> None:
+        """Refresh a watch, and charge the time to it and to the group."""
+        began = self._now()
+        try:
+            await self._refresh(watch)
+        except Exception:  # noqa: BLE001 - the query is the application's code
+            watch.give_up()
+        except SystemExit:
+            if current_thread() is main_thread():  # it may come from a signal handler
+                raise
+            watch.give_up()
+        ended, share = self._now(), self._share()
+        watch.seconds = ended - began
+        watch.budget.spend(began, ended, share / len(self._busy))
+        self.budget.spend(began, ended, share)
 
     async def _refresh(self, watch: _SharedWatch) -> None:
         query, index = watch.query, self._server.applied_index
+        watch.runs, watch.is_wanted = watch.runs + 1, False
         with noting_reads() as topics:
             answer = await self._runner.answer(query)
-        update = Update(index, answer, digest_of_answer(answer) if query.encode else [answer])
-        if query.encode is None and is_large(answer):
-            update = await watch.compare_in_thread(update)
+        if isinstance(answer, Rows):
+            update = Update(index, await self._runner.patch(query, answer, watch.base()), answer)
+        elif query.encode is not None:
+            update = Update(index, answer, digest_of_answer(answer))
+        else:
+            update = Update(index, answer, [answer])
+            # An immutable result shares its unchanged parts with the last one, so `==` is quick.
+            if not isinstance(answer, Immutable) and is_large(answer):
+                update = await watch.compare_in_thread(update)
         watch.publish(update)
         # A caller that is still new has come during the run, and needs the result of a later one.
         if topics and not watch.new_callers and self._listener in self._machine.listeners:
@@ -286,13 +365,3 @@ class _Group:
                 del self._sleepers[topic]
         watch.topics = set()
         self._awake.add(watch)
-
-    async def _rest(self, began: float) -> float:
-        """Sleep if the work since `began` exceeds this group's share. Return the new time."""
-        now = self._now()
-        due = (now - began) * len(self._groups) / TIME_SHARE
-        earliest = max(self._rests_until, began - BURST_SECONDS)
-        self._rests_until = min(earliest + due, now + REST_SECONDS_MAX)
-        if self._rests_until > now:
-            await trio.sleep_until(self._rests_until)
-        return self._now()

@@ -49,6 +49,7 @@ from quorum._objects.object_graph import (
     is_deeper,
 )
 from quorum._objects.records import filled
+from quorum._objects.rows import RowPlace, place_of_rows
 from quorum._objects.running import NOW, RUNNING, Moment, is_served
 from quorum._objects.schema import Schema
 from quorum._objects.shared_objects import share, shared_places
@@ -205,6 +206,11 @@ class CommandMethod:
     def result_schema(self) -> Schema:
         """The schema of the result."""
         return Schema.of_type(self._hints.get("return", Any))
+
+    @cached_property
+    def row_place(self) -> RowPlace | None:
+        """Where the result has immutable rows, so that a watch can send only the changed ones."""
+        return place_of_rows(self._hints.get("return", Any))
 
     @cached_property
     def has_renamed_fields(self) -> bool:

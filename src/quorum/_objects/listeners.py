@@ -9,26 +9,22 @@ changed with any command.
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
 from enum import Enum
 from operator import is_
 from typing import Any, Final, get_type_hints
 
 from quorum._objects.commands import Path
-from quorum._objects.object_graph import SCALARS, field_names, has_more_values
+from quorum._objects.immutable import IMMUTABLE_TYPES
+from quorum._objects.object_graph import field_names, has_more_values
 from quorum._objects.records import is_frozen
 from quorum._objects.table import outside_tables, tables_in
 from quorum._objects.topics import APPLICATION, EVERYTHING, TRACKED, Topic
-from quorum._objects.unions import NATIVE_TYPES
 
 TOPICS_MAX: Final = 50_000
 """If a listener has collected more topics, everything counts as changed."""
 
 VALUES_MAX: Final = 200
 """A value with more parts is not examined, and counts as mutable."""
-
-_IMMUTABLE: Final = {*SCALARS, *NATIVE_TYPES, Decimal, date, datetime, time, timedelta}
 
 
 class Listener:
@@ -88,4 +84,4 @@ def _is_immutable(value: Any) -> bool:
         return all(map(_is_immutable, value))
     if (names := field_names(kind)) is not None:
         return is_frozen(kind) and all(_is_immutable(getattr(value, name)) for name in names)
-    return kind in _IMMUTABLE or isinstance(value, Enum)
+    return kind in IMMUTABLE_TYPES or isinstance(value, Enum)

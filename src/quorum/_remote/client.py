@@ -10,11 +10,22 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
+from itertools import count
 from logging import WARNING
 from math import inf
 from pathlib import Path as FilePath
 from random import Random
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    NamedTuple,
+    ParamSpec,
+    TypeVar,
+    cast,
+)
 
 import cbor2
 import trio
@@ -28,6 +39,7 @@ from quorum._objects.commands import CommandMethod, Path, command_of
 from quorum._objects.guarded import with_credential
 from quorum._objects.immutable import LastAnswers
 from quorum._objects.large_results import digest_of_answer
+from quorum._objects.rows import Rows, split_patch
 from quorum._remote.core.choice import LockedOut
 from quorum._remote.core.client import ClientCore
 from quorum._remote.core.cluster import KnownCluster, Servers, View
@@ -97,6 +109,7 @@ class OpenClient:
     idle_timeout: float = inf
     view: View = field(factory=View)
     last_answers: LastAnswers = field(factory=LastAnswers)
+    watch_numbers: Iterator[int] = field(factory=count)
     driver: TrioDriver = field(init=False)
     claims: Claims = field(init=False)
     direct_driver: ClientDriver | None = None
@@ -123,6 +136,29 @@ class OpenClient:
             pin_cluster=self.cluster.is_pinned,
             open_stream=self.open_stream,
         )
+
+
+class EncodedQuery(NamedTuple):
+    """A query with its arguments, and what is needed to read its answers."""
+
+    method: CommandMethod
+    keys: tuple[bytes, ...]
+    """The call with its token, and without it; see `LastAnswers`."""
+    client: OpenClient
+
+    @property
+    def data(self) -> bytes:
+        """The call as it is sent."""
+        return self.keys[0]
+
+    def decode(self, answer: bytes) -> Any:
+        """Return the result in a whole answer."""
+        return self.client.last_answers.decode(self.keys, self.method.client_result, answer)
+
+    def decode_changes(self, body: bytes) -> Any:
+        """Return the result in the body of a patch, which must not displace the whole one."""
+        keys = (b"patch " + self.keys[-1],)
+        return self.client.last_answers.decode(keys, self.method.client_result, body)
 
 
 class Client(Generic[S]):
@@ -211,14 +247,12 @@ class Client(Generic[S]):
         return await self._shared.driver.run(self._look(query, args, kwargs))
 
     def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
-        known, data = self._encode_query(query, args, kwargs)
-        decode = partial(self._shared.last_answers.decode, data, known.client_result)
-        return RemoteCall(READ, data, decode, self._shared.view)
+        asked = self._encode_query(query, args, kwargs)
+        return RemoteCall(READ, asked.data, asked.decode, self._shared.view)
 
     def _look(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[tuple[R, float]]:
-        known, data = self._encode_query(query, args, kwargs)
-        decode = partial(self._shared.last_answers.decode, data, known.client_result)
-        call = RemoteCall(READ, data, partial(_result_with_age, decode), self._shared.view)
+        asked = self._encode_query(query, args, kwargs)
+        call = RemoteCall(READ, asked.data, partial(_result_with_age, asked), self._shared.view)
         call.is_stale = True
         return call
 
@@ -231,14 +265,16 @@ class Client(Generic[S]):
         during which its `connected` is false. Results never go back in time, also if the server
         changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
         only if the servers refuse this client, as they do for a wrong secret.
-        """
-        return AsyncWatch(*self._encode_query(query, args, kwargs), self._shared.driver.run)
 
-    def _encode_query(
-        self, query: Callable[..., R], args: Any, kwargs: Any
-    ) -> tuple[CommandMethod, bytes]:
+        If the result is a list, a tuple or a dict of immutable rows, only changed rows are sent.
+        """
+        return AsyncWatch(self._encode_query(query, args, kwargs), self._shared.driver.run)
+
+    def _encode_query(self, query: Callable[..., R], args: Any, kwargs: Any) -> EncodedQuery:
         known = describe_query(self._shared.state_type, self._path, query)
-        return known, with_credential(self._token, known.encode_request(self._path, args, kwargs))
+        call = known.encode_request(self._path, args, kwargs)
+        keys = (with_credential(self._token, call), call) if self._token else (call,)
+        return EncodedQuery(known, keys, self._shared)
 
     def with_token(self, token: str) -> Client[S]:
         """Return a client that shows this token to a `Guarded` class, on the same connection.
@@ -353,9 +389,9 @@ async def read_as_json(client: Client, field: str, *, stale: bool = False) -> by
     return answer[AGE.size :] if stale else answer
 
 
-def _result_with_age(decode: Callable[[bytes], Any], answer: bytes) -> tuple[Any, float]:
+def _result_with_age(query: EncodedQuery, answer: bytes) -> tuple[Any, float]:
     (age,) = AGE.unpack_from(answer)
-    return decode(answer[AGE.size :]), age
+    return query.decode(answer[AGE.size :]), age
 
 
 def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
@@ -365,19 +401,28 @@ def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
         raise AppliedWithoutResult(f"{command}: {error}") from error
 
 
+class _Received(NamedTuple):
+    """A decoded answer of a watch."""
+
+    result: Any
+    rows: Rows | None
+    is_news: bool
+    """False for the last result again: another server knows nothing of the patches so far."""
+
+
 class RemoteWatch(Generic[R]):
     """Makes the calls of a watch. Each asks for an answer that differs from the last one.
 
     The watch advances only when a caller takes a result, so a cancelled caller misses nothing.
     """
 
-    def __init__(
-        self, query: CommandMethod, data: bytes, run: Callable[[RemoteCall[R]], Any]
-    ) -> None:
-        self._query, self._data, self._run = query, data, run
-        self._view = View()
+    def __init__(self, query: EncodedQuery, run: Callable[[RemoteCall[_Received]], Any]) -> None:
+        self._query, self._run = query, run
+        self._number, self._view = next(query.client.watch_numbers), View()
         self._seen, self._seen_in = b"", ""
         """The digest of the last answer, and the ID of the cluster that gave it."""
+        self._rows: Rows | None = None
+        """The last result, if a patch can be applied to it."""
 
     @property
     def connected(self) -> bool:
@@ -385,20 +430,36 @@ class RemoteWatch(Generic[R]):
         return self._view.is_connected
 
     @contextmanager
-    def _next_call(self) -> Iterator[RemoteCall[R]]:
+    def _next_call(self) -> Iterator[RemoteCall[_Received]]:
         """Yield the call for the next result. After a recovery, that is the current one."""
-        seen = self._seen if self._seen_in == self._view.cluster_id else b""
-        call = RemoteCall(WATCH, (self._data, seen), self._query.client_result, self._view)
+        is_resumed = self._seen_in == self._view.cluster_id
+        seen, base = (self._seen, self._rows) if is_resumed else (b"", None)
+        place = self._query.method.row_place
+        offer = (self._number, str(place)) if place and (base or not seen) else ()
+        data = self._query.data, seen, *offer
+        call = RemoteCall(WATCH, data, partial(self._decode, base), self._view)
         try:
             yield call
         except Exception:  # an answer that cannot be decoded is reported only once
-            self._advance(call)
+            self._advance(call, None)
             raise
-        self._advance(call)
 
-    def _advance(self, call: RemoteCall[R]) -> None:
+    def _decode(self, base: Rows | None, answer: bytes) -> _Received:
+        """Decode an answer. This may run in another thread, and its caller may be cancelled."""
+        (spans, body), place = split_patch(answer), self._query.method.row_place
+        result = self._query.decode(body) if spans is None else self._query.decode_changes(body)
+        rows = None if place is None else place.rows_of(result)
+        if spans is not None:
+            if base is None or rows is None:
+                raise TypeError(f"the result of {self._query.method} does not match its annotation")
+            rows = base.patched(spans, rows)
+            result = rows.result()
+        return _Received(result, rows, not (base and rows and rows.is_same(base)))
+
+    def _advance(self, call: RemoteCall[_Received], rows: Rows | None) -> None:
         if call.answer is not None:
             self._seen, self._seen_in = digest_of_answer(call.answer), self._view.cluster_id
+            self._rows = rows
 
 
 class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):
@@ -407,8 +468,10 @@ class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):
     async def __anext__(self) -> R:
         while True:
             with _resuming(), self._next_call() as call:
-                result: R = await self._run(call)
-                return result
+                result, rows, is_news = await self._run(call)
+                self._advance(call, rows)
+                if is_news:
+                    return cast("R", result)
 
 
 class BlockingWatch(RemoteWatch[R], Iterator[R]):
@@ -417,8 +480,10 @@ class BlockingWatch(RemoteWatch[R], Iterator[R]):
     def __next__(self) -> R:
         while True:
             with _resuming(), self._next_call() as call:
-                result: R = self._run(call)
-                return result
+                result, rows, is_news = self._run(call)
+                self._advance(call, rows)
+                if is_news:
+                    return cast("R", result)
 
 
 @contextmanager

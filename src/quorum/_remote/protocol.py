@@ -11,6 +11,10 @@ number, or None if the call was left out and must be repeated alone.
 
 Each request of an operator has the client's token, which may be empty. A call contains its own.
 
+A watch is `[number, "watch", call, digest of the last answer, whether to wait, ID of the read]`.
+Since version 4, the number of the watch and the place of its rows may follow. Then the answer may
+be a patch for the last one (`quorum._objects.rows`).
+
 A client that has given up a watch sends `[another number, "cancel", number]`, and ignores both
 replies.
 
@@ -42,7 +46,10 @@ from quorumkit._errors import reason_of
 from quorumkit._strict_cbor import STRICT
 from quorumkit._versions import Versions, negotiate
 
-VERSIONS: Final = Versions(3, 3)
+VERSIONS: Final = Versions(3, 4)
+
+PATCHES_SINCE: Final = 4
+"""The first version in which a watch may be answered by a patch."""
 
 POLL_SECONDS: Final = 5.0
 """While watches wait, their server passes a read barrier this often. If that fails, so do they, and

@@ -5,7 +5,7 @@ Each request is one attempt. The client retries, and its session makes that safe
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from math import inf
@@ -13,6 +13,7 @@ from time import perf_counter
 from typing import Any, Final
 from zlib import crc32
 
+import cbor2
 import trio
 from attrs import evolve
 
@@ -36,10 +37,12 @@ from quorum._objects.commands import CommandMethod
 from quorum._objects.guarded import check_operator, split_credential
 from quorum._objects.large_results import digest_of_answer
 from quorum._objects.replicated_object import Replicated, Write
+from quorum._objects.rows import Patch, Rows
 from quorum._remote import protocol
 from quorum._remote.answers import Answers
 from quorum._remote.gate import CLIENT_HOST, Gate
 from quorum._remote.methods import find_query
+from quorum._remote.sent_rows import SentRows
 from quorum._trio.server import (
     Server,
     call_meters,
@@ -134,7 +137,8 @@ class Service:
         """The open snapshot of each client that is taking a backup, and its index."""
         self._watch_scopes: dict[tuple[Connection, int], trio.CancelScope] = {}
         """The watches under way, by their client and the number of its request."""
-        self._slow_answers: dict[bytes, bytes] = {}
+        self._sent_rows = SentRows()
+        self._slow_answers: dict[bytes, Any] = {}
         """The answers to the last slow reads, by the ID of the read."""
 
     def accept_clients(self) -> client_port.ClientPort:
@@ -251,9 +255,9 @@ class Service:
                 return await server.propose(envelope)
             case ["cancel", int(watch)]:
                 return await self._cancel(connection, watch)
-            case ["watch", bytes(query), bytes(seen), bool(wait), bytes(read_id)]:
+            case ["watch", bytes(call), bytes(seen), bool(wait), bytes(read_id), *offer]:
                 with self._stoppable(connection, number):
-                    return await self._watch(query, seen, read_id, wait=wait)
+                    return await self._watch(call, seen, read_id, connection, offer, wait=wait)
             case ["status"]:
                 await server.read_barrier()
                 return server.leader, server.term, self._members()
@@ -448,14 +452,14 @@ class Service:
                 began = answers.clock()
             await answer(*each)
 
-    async def _look(self, query: Query, read_id: bytes) -> bytes:
+    async def _look(self, query: Query, read_id: bytes) -> Any:
         """Run a query, unless this is the repetition of a slow one."""
         refuse_if_outvoted(self._server)
         if (kept := self._slow_answers.get(read_id)) is not None:
             return kept
         self._check_memory()  # check again: one entry or barrier can wake many readers at once
         began = perf_counter()
-        answer: bytes = await self._watches.runner.answer(query)
+        answer = await self._watches.runner.answer(query)
         if perf_counter() - began > SLOW_SECONDS and not self._machine.in_thread:
             self._keep_answer(read_id, answer)
         return answer
@@ -463,27 +467,70 @@ class Service:
     async def _look_with_age(self, query: Query, read_id: bytes) -> bytes:
         is_kept = read_id in self._slow_answers  # then it is from an earlier state
         current_at = -inf if is_kept else self._watches.runner.current_at
-        answer = await self._look(query, read_id)
+        answer: bytes = await self._look(query, read_id)
         return protocol.AGE.pack(trio.current_time() - current_at) + answer
 
-    async def _watch(self, call: bytes, seen: bytes, read_id: bytes, *, wait: bool) -> Any:
+    async def _watch(
+        self,
+        call: bytes,
+        seen: bytes,
+        read_id: bytes,
+        connection: Connection,
+        offer: list[Any],
+        *,
+        wait: bool,
+    ) -> bytes | None:
         """Return the query's answer once its digest is not `seen`; None if the poll ends first."""
-        query = self._query(call)
+        match offer:
+            case []:
+                query, watch = self._query(call), None
+            case [int(number), str(place)]:
+                query, watch = self._query(call, place), (connection, number, call)
+            case _:
+                raise ProtocolError("it sent an invalid watch")
+        base = self._sent_rows.take(watch, seen)
+        try:
+            found = await self._next_result(query, call, base or seen, read_id, wait=wait)
+        finally:
+            if base is not None:
+                self._sent_rows.keep(watch, seen, base)
+        if isinstance(found, Patch | Rows):
+            return await self._send_rows(query, watch, seen, base, found)
+        return None if found is None or digest_of_answer(found) == seen else found
+
+    async def _next_result(
+        self, query: Query, call: bytes, known: Rows | bytes, read_id: bytes, *, wait: bool
+    ) -> Patch | Rows | bytes | None:
+        """Return the present result, or wait for another one than `known` until the poll ends."""
         await self._server.read_barrier()
         if wait:
             with trio.move_on_after(protocol.LONG_POLL_SECONDS) as poll, self._watchers.waiting():
-                if update := await self._watches.wait(call, query, seen):
+                if update := await self._watches.wait((call, query.place), query, known):
                     self._check_memory()  # one entry can wake many watchers at once
-                    return update.answer
+                    news: Patch | bytes = update.answer
+                    return news
             if poll.cancelled_caught:
                 return None
-        answer = await self._look(query, read_id)
-        return None if digest_of_answer(answer) == seen else answer
+        found: Rows | bytes = await self._look(query, read_id)
+        return None if found == known else found
+
+    async def _send_rows(
+        self, query: Query, watch: Hashable, seen: bytes, base: Rows | None, found: Patch | Rows
+    ) -> bytes | None:
+        """Return the answer that takes a client from `base` to a result, and remember that."""
+        rows = found.rows if isinstance(found, Patch) else found
+        if not (isinstance(found, Patch) and found.fits(base)):
+            found = await self._watches.runner.patch(query, rows, base)
+        answer = found.to_bytes(seen)
+        digest = rows.digest if found.spans is None else digest_of_answer(answer)
+        self._sent_rows.keep(watch, digest, rows)
+        return None if digest == seen else answer
 
     async def _keep_watches_current(self, nursery: trio.Nursery) -> None:
         """Send the waiting watches to other servers whenever this one may miss changes."""
         while True:
             await trio.sleep(BEHIND_CHECK_SECONDS)
+            self._sent_rows.trim()
             if not self._watchers:
                 continue
             if why := self._why_behind():
@@ -506,8 +553,8 @@ class Service:
         is_outvoted = statistics.difference is not None and statistics.difference.outvoted
         return check(statistics).why if is_behind or is_outvoted else ""
 
-    def _query(self, call: bytes) -> Query:
-        """Decode a client's query."""
+    def _query(self, call: bytes, place: str = "") -> Query:
+        """Decode a client's query. If its client knows the `place` of the rows, it gives `Rows`."""
         token, name, plain, schema, is_untyped = _decode_call(call)
         caller, host = self._gate.caller_of(token), CLIENT_HOST.get()
         if name == SHOW:
@@ -521,14 +568,16 @@ class Service:
             raise MachineTooOld(_unreadable(name, error)) from error
         is_older = query.needs_former_names(schema)
         encode = query.encode_with_former_names if is_older else query.encode_query_answer
-        return Query(path, query.method, (), arguments, encode, caller, host, call)
+        keys = (call, cbor2.loads(call)[1]) if token else (call,)  # also without the token
+        rows = query.row_place if place and place == str(query.row_place) else None
+        return Query(path, query.method, (), arguments, encode, caller, host, keys, rows)
 
-    def _keep_answer(self, read_id: bytes, answer: bytes) -> None:
+    def _keep_answer(self, read_id: bytes, answer: bytes | Rows) -> None:
         """Keep an answer in case its read is repeated.
 
         That is still linearizable: the query ran between the caller's first attempt and its result.
         """
-        if len(read_id) + len(answer) <= BODY_BYTES_MAX:
+        if isinstance(answer, Rows) or len(read_id) + len(answer) <= BODY_BYTES_MAX:
             self._slow_answers[read_id] = answer
         if len(self._slow_answers) > SLOW_ANSWERS_MAX:
             del self._slow_answers[next(iter(self._slow_answers))]

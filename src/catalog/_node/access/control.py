@@ -10,7 +10,7 @@ The steps are always the same:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from hmac import compare_digest
 from math import inf
@@ -102,6 +102,10 @@ class AccessControl:
             return Caller(token, self._name)  # the servers may still check its token
         request = Request("a use of a token", host=CALLER_ADDRESS.get())
         return self._checked(request, token, await self._bearer(request, token))
+
+    def on_change(self, token: str, changed: Callable[[], None]) -> AbstractContextManager[None]:
+        """During a block within a call, report each change of the caller's token."""
+        return self._known.listening(token, lambda _bearer: changed())
 
     async def answer(
         self,

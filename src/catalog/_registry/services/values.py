@@ -348,8 +348,13 @@ class View(quorum.Immutable):
         if caller.reads_all("node", "service"):
             return self
         caller.disclose()
-        caller.may_read("service", self.name)  # so `filtered` does not show whether it exists
-        shown = caller.visible(self.instances) or ()
+        # The service comes first, so that `filtered` does not show whether it exists.
+        if not caller.may_read("service", self.name):
+            shown: tuple[Instance, ...] = ()
+        elif caller.reads_all("node"):
+            return self
+        else:
+            shown = tuple([one for one in self.instances if caller.may_read("node", one.node.name)])
         return (
             self if len(shown) == len(self.instances) else evolve_unchecked(self, instances=shown)
         )

@@ -296,8 +296,9 @@ class ClientCore:
                 return
 
     def _send(self, request: ClientRequest, connection: ClientConnection, now: float) -> None:
+        assert connection.greeting is not None
         try:
-            request.number = connection.send(*request.fields())
+            request.number = connection.send(*request.fields(connection.greeting.version))
         except ValueError as error:
             self._fail(request, error)
             return

@@ -10,7 +10,7 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING, Any, Final
 
-from attrs import frozen
+from attrs import field, frozen
 
 from quorum._core.messages import Members, NodeId
 from quorum._remote import protocol
@@ -66,6 +66,8 @@ class Greeting:
     library_version: int = OLDEST_LIBRARY_VERSION
     supported_library_version: int = OLDEST_LIBRARY_VERSION
     """The library version that the server uses, and the newest that it supports. 0.6 sends none."""
+    version: int = field(default=protocol.VERSIONS.oldest, kw_only=True)
+    """The version of the protocol that both ends use."""
 
     @property
     def is_behind(self) -> bool:
@@ -228,7 +230,7 @@ def _library_versions(fields: list[Any]) -> tuple[int, int]:
 def _read_greeting(result: object) -> Greeting:
     match result:
         case [int(oldest), int(newest), bytes(members), *rest]:
-            protocol.agree(client=protocol.VERSIONS, server=Versions(oldest, newest))
+            version = protocol.agree(client=protocol.VERSIONS, server=Versions(oldest, newest))
         case _:
             raise ProtocolError("its handshake is invalid")
     match rest:
@@ -237,6 +239,6 @@ def _read_greeting(result: object) -> Greeting:
             list(unconnected), str(not_saved), *later,
         ]:  # fmt: skip
             status = release, why, tuple(unconnected), not_saved, *_library_versions(later)
-            return Greeting(Members.from_bytes(members), server, leader, room, *status)
+            return Greeting(Members.from_bytes(members), server, leader, room, *status, version=version)
         case _:
             raise ProtocolError("its handshake is invalid")

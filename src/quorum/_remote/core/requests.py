@@ -11,6 +11,7 @@ from quorum._core.messages import ClusterId
 from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, GAP
 from quorum._objects.failures import as_own_type
 from quorum._remote.core.cluster import View
+from quorum._remote.protocol import PATCHES_SINCE
 from quorum.errors import ClusterRecovered, CommandFailed
 
 if TYPE_CHECKING:
@@ -139,7 +140,7 @@ class ClientRequest:
         """True if the request changes something, and a server may have received it."""
         return self.in_doubt or (self.writes and self.connection is not None)
 
-    def fields(self) -> tuple[object, ...]:
+    def fields(self, version: int) -> tuple[object, ...]:
         """Return the message of the next attempt, without the calls that were cancelled."""
         if self.is_batch:
             calls = [GAP if call is None else call.data for call in self.calls]
@@ -148,7 +149,9 @@ class ClientRequest:
             return "propose", self.session.header(self.sequence), calls
         (call,) = filter(None, self.calls)
         if self.operation == WATCH:
-            return "watch", *call.data, self.is_long_poll, self.read_id
+            query, seen, *for_patches = call.data
+            offer = for_patches if version >= PATCHES_SINCE else ()
+            return "watch", query, seen, self.is_long_poll, self.read_id, *offer
         if self.operation == "change":
             return "change", *call.data, self.in_doubt
         return self.operation, *call.data

@@ -1,0 +1,61 @@
+"""Describes a sequence by its difference from an earlier one, which the receiver already has.
+
+A difference is a list of *spans*, and the new items in their order. A span is `(start, count)` for
+items of the earlier sequence, or `(NEW, count)` for so many of the new ones. It names no key and no
+removed item, so it reveals nothing but the new sequence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Sequence
+from itertools import count
+from typing import Final, TypeAlias, TypeVar
+
+T = TypeVar("T")
+
+Span: TypeAlias = tuple[int, int]
+
+NEW: Final = -1
+
+
+def spans_between(old: Iterable[Hashable], new: Iterable[Hashable]) -> list[Span]:
+    """Compare two sequences, of which each item is given by a value that identifies it."""
+    positions = dict(zip(old, count()))
+    starts: list[int] = []
+    lengths: list[int] = []
+    expected = None
+    for identity in new:
+        position = positions.get(identity, NEW)
+        if position == expected:
+            lengths[-1] += 1
+        else:
+            starts.append(position)
+            lengths.append(1)
+        expected = NEW if position == NEW else position + 1
+    return list(zip(starts, lengths, strict=True))
+
+
+def new_items(spans: Iterable[Span], items: Sequence[T]) -> list[T]:
+    """Return those items of the later sequence that the earlier one lacks."""
+    found: list[T] = []
+    position = 0
+    for start, length in spans:
+        if start == NEW:
+            found += items[position : position + length]
+        position += length
+    return found
+
+
+def apply_spans(spans: Iterable[Span], old: Sequence[T], new: Sequence[T]) -> tuple[T, ...]:
+    """Return the later sequence; raise ValueError if the spans do not fit these items."""
+    items: list[T] = []
+    taken = 0
+    for start, length in spans:
+        if start == NEW:
+            part, taken = new[taken : taken + length], taken + length
+        else:
+            part = old[start : start + length]
+        if len(part) != length:
+            raise ValueError("a difference refers to items that are missing")
+        items += part
+    return tuple(items)
