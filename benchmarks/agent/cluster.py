@@ -199,7 +199,9 @@ class Cluster:
 
 
 @contextmanager
-def open_cluster(command: Command, sizes: Sizes, *, acl: bool, clients: int = 1) -> Iterator[Cluster]:
+def open_cluster(
+    command: Command, sizes: Sizes, *, acl: bool, clients: int = 1
+) -> Iterator[Cluster]:
     """Start a new cluster, and kill it when the block ends."""
     nodes = [Node(f"n{number}", number < 3, *free_ports(4)) for number in range(3 + clients)]
     cluster = Cluster(nodes, sizes, MANAGEMENT_TOKEN if acl else "")
@@ -211,5 +213,7 @@ def open_cluster(command: Command, sizes: Sizes, *, acl: bool, clients: int = 1)
             cluster.start(log, line)
             stack.callback(cluster.kill, log)
         cluster.settle()
-        cluster.wait("all nodes", lambda: len(cluster.ask(cluster.agent, "catalog/nodes")) == len(nodes))
+        cluster.wait(
+            "all nodes", lambda: len(cluster.ask(cluster.agent, "catalog/nodes")) == len(nodes)
+        )
         yield cluster

@@ -15,6 +15,7 @@ from quorum._core import messages as raft
 from quorum._remote import protocol
 from quorum.net import wire
 from quorum.net._framing import FrameReader, frame
+from quorumkit._versions import Versions
 from rumor._core import messages as gossip
 from rumor._core.record_set import RecordChange, RecordDelta, RecordVersion
 from rumor.wire._codec import LENGTH_BYTES, Wire, encode
@@ -65,8 +66,8 @@ RAFT = [
 ]
 
 CLIENT = [
-    [0, "hello", *protocol.VERSIONS],
-    [0, None, [*protocol.VERSIONS, MEMBERS.to_bytes()]],
+    [0, "hello", 3, 3],
+    [0, None, [3, 3, MEMBERS.to_bytes()]],
     [1, "open_session"],
     [1, "propose", b"envelope"],
     [1, "propose", b"header", [b"call", b""]],
@@ -78,7 +79,7 @@ CLIENT = [
 
 READY = call_of(AgentStatus.ready, ("s1",), {}, "token", "dc2")
 CATALOG = [
-    Hello("blue", "s1", "5d41402abc4b2a76", "registry", "dc2").to_frame(),
+    Hello("blue", "s1", "5d41402abc4b2a76", "registry", "dc2", Versions(4, 4)).to_frame(),
     channel.Frame(channel.CALL, 1, READY.offer.name, encode_call(READY)),
     channel.Frame(channel.RESULT, 1, body=b"\x60"),
     channel.Frame(channel.FAILURE, 2, "no-leader", b"nobody leads"),

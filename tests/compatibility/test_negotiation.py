@@ -42,7 +42,8 @@ def distant_release(ours: int) -> Versions:
 
 def refusal(ours: int) -> str:
     """Return a pattern for the error that a distant release causes."""
-    return rf"(?=.*speaks {distant_release(ours)})(?=.*speaks version {ours}\b).*refused; upgrade"
+    own = rf"versions? (\d+ to )?{ours}\b"
+    return rf"(?=.*speaks {distant_release(ours)})(?=.*speaks {own}).*refused; upgrade"
 
 
 # --- Raft ---------------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from quorum._machine import sessions
 from quorum._objects import listeners, table
 from quorum._objects.commands import CommandMethod
 from quorum._remote.gate import Gate
+from quorum._remote.sent_rows import SentRows
 from quorum._remote.service import Service
 from quorum._trio.loop import Loop
 from quorum.batteries import _containers as containers
@@ -22,6 +23,7 @@ TYPES = "tests/quorum/objects/test_application_types.py::"
 SLOW = "tests/quorum/calls/test_slow_calls.py::"
 CLIENT = "tests/quorum/remote/test_client.py::"
 WATCHES = "tests/quorum/calls/test_watches.py::"
+PATCHES = "tests/quorum/remote/test_patches.py::"
 QUERIES = "tests/quorum/calls/test_queries.py::"
 TABLES = "tests/quorum/batteries/test_table.py::"
 GUARDED = "tests/quorum/remote/test_guarded.py::"
@@ -117,3 +119,20 @@ def rights_read_without_barrier(patch):
 def anybody_operates(patch):
     """Each client of a guarded class may take a backup."""
     patch.setattr(Gate, "check_operator", AsyncMock())
+
+
+@broken(Named(PATCHES + "test_a_patch_that_was_not_taken_is_no_base_for_the_next_one"))
+def patch_for_an_unconfirmed_base(patch):
+    """A server assumes that each of its answers has reached the watch."""
+    take = SentRows.take
+
+    def sabotaged(sent, watch, seen):
+        return take(sent, watch, sent._entries[watch].digest if watch in sent._entries else seen)
+
+    patch.setattr(SentRows, "take", sabotaged)
+
+
+@broken(Named(PATCHES + "test_tokens_share_equal_results_and_never_see_each_others_rows"))
+def answer_shared_without_comparison(patch):
+    """A token gets the answer that was encoded for another one."""
+    patch.setattr("quorum._objects.immutable._is_same", lambda *_: True)

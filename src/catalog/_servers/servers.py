@@ -60,6 +60,8 @@ FIRST_COPY_SECONDS: Final = 0.25
 """The first cached read waits up to this long for its copy, so that the second one finds it."""
 MOVE_SECONDS: Final = 5.0
 """A blocking query gives its copy so long to find another server, and then asks one itself."""
+FOLLOW_SECONDS: Final = NOTICE_SECONDS / 3
+"""A subscriber waits so long for its copy, and as long for a server. See `Following` for why."""
 OUTAGE_SECONDS: Final = 1.0
 """It waits at least so long, so that its reader does not ask all the time in an outage."""
 CURRENT_SECONDS: Final = 3.0
@@ -341,12 +343,12 @@ async def _follow(
     def is_watching() -> bool:
         return copy.connected and copy.reply is not None and copy.reply.index >= after
 
-    with trio.move_on_after(NOTICE_SECONDS / 2):
+    with trio.move_on_after(FOLLOW_SECONDS):
         await copy.until(is_watching)
     if not is_watching():
-        with trio.move_on_after(NOTICE_SECONDS / 2):
+        with trio.move_on_after(FOLLOW_SECONDS):
             return await ask()
-        raise Unavailable(f"no server has answered within {NOTICE_SECONDS:g} s")
+        raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
     first = copy.reply
     assert first is not None, "it is watching"
     if first.index == after and options.is_known(first):

@@ -15,6 +15,9 @@ from quorum.testing import open_cluster
 from tests.quorum.calls.test_slow_calls import parts
 from tests.quorum.disk_cluster import until
 
+CLOCK: list[float] = []
+"""Stands for the time, which no command changes."""
+
 
 @define
 class Shop:
@@ -34,6 +37,9 @@ class Shop:
 
     def all_flags(self) -> dict[str, list[str]]:
         return self.flags.items
+
+    def is_open(self) -> bool:
+        return not CLOCK
 
     def share(self) -> float:
         return 1 / (1 - self.orders)
@@ -183,6 +189,45 @@ async def test_all_watches_get_a_bounded_share_of_the_time(autojump_clock):
         nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):
             await until(lambda: not watchers.groups)
+
+
+async def test_a_costly_watch_delays_only_itself(autojump_clock):
+    """All are watches of one function. A run for "web" takes 100 ms of virtual time."""
+
+    def query(shop, name, _token):
+        autojump_clock.jump(0.1 if name == "web" else 0.0001)
+        return shop.orders
+
+    async with open_cluster(Shop, names=["a"]) as cluster, trio.open_nursery() as nursery:
+        shop = cluster.replicas["a"]
+        watchers = Watchers(shop, nursery)
+        costly = [watchers.follow(shop.watch(query, "web", token)) for token in range(10)]
+        cheap = shop.watch(query, "db", 0)
+        await until(watchers.are_idle)
+        await anext(cheap)
+        for orders in range(1, 10):
+            await shop.do(Shop.order)
+            with trio.fail_after(0.5):
+                assert await anext(cheap) == orders
+            await trio.sleep(0.2)
+        await trio.sleep(watches.REST_SECONDS_MAX + 2)
+        assert {each[-1] for each in costly} == {9}
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_new_watch_never_gets_an_older_watchs_result(open_shop):
+    """The query reads a clock, so its result has changed without a command."""
+    CLOCK.clear()
+    async with open_shop() as (shop, watchers):
+        first = watchers.follow(shop.watch(Shop.is_open))
+        await until(watchers.are_idle)
+        CLOCK.append(20.0)
+        second = watchers.follow(shop.watch(Shop.is_open))
+        await until(lambda: second)
+        await trio.sleep(0.1)
+        await shop.do(Shop.order)
+        await until(lambda: first == [True, False] and watchers.are_idle())
+        assert second == [False]
 
 
 async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):

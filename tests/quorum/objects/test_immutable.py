@@ -1,6 +1,7 @@
 """Results that never change are shared, and converted only once."""
 
 import pytest
+import trio
 from attrs import define, field, frozen
 
 import quorum
@@ -8,6 +9,7 @@ from quorum import Call, Denied, Guarded, Immutable, command
 from quorum._objects import immutable
 from quorum._objects.commands import CommandMethod
 from quorum._objects.immutable import LastAnswers
+from quorum._trio.offloader import Offloader
 from quorum.batteries import Table
 from tests.quorum.calls.test_slow_calls import parts
 
@@ -69,17 +71,25 @@ async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monke
 def test_only_the_very_same_fields_have_the_same_answer():
     """An equal value of another type does not count."""
     answers, lines = LastAnswers(), ("one",)
-    answers.keep(b"call", Page(lines, 1), b"answer")
-    assert answers.answer_for(b"call", Page(lines, 1)) == b"answer"
-    assert answers.answer_for(b"another call", Page(lines, 1)) is None
+    answers.keep([b"call"], Page(lines, 1), b"answer")
+    assert answers.answer_for([b"call"], Page(lines, 1)) == b"answer"
+    assert answers.answer_for([b"another call"], Page(lines, 1)) is None
     for other in (Page(lines, 2), Page(lines, number=True), Page(("two",), 1), None):
-        assert answers.answer_for(b"call", other) is None
+        assert answers.answer_for([b"call"], other) is None
+
+
+def test_a_shared_key_gives_a_caller_only_its_own_result():
+    """The lines are the same objects, in another tuple."""
+    answers, lines = LastAnswers(), ["one", "two"]
+    answers.keep([b"eva", b"all"], Page(tuple(lines)), b"both")
+    assert answers.answer_for([b"bo", b"all"], Page(tuple(lines))) == b"both"
+    assert answers.answer_for([b"bo", b"all"], Page(tuple(lines[:1]))) is None
 
 
 def test_a_result_that_can_change_is_never_shared():
     """Each reader gets its own list."""
     answers = LastAnswers()
-    assert answers.decode(b"call", list, b"12") is not answers.decode(b"call", list, b"12")
+    assert answers.decode([b"call"], list, b"12") is not answers.decode([b"call"], list, b"12")
 
 
 def test_the_oldest_answers_are_forgotten():
@@ -87,7 +97,41 @@ def test_the_oldest_answers_are_forgotten():
     answers, page = LastAnswers(), Page(())
     answer = bytes(immutable.KEPT_BYTES_MAX // 3)
     for call in (b"a", b"b", b"b", b"b", b"c"):
-        answers.keep(call, page, answer)
-    answers.keep(b"d", page, answer * 3)
-    kept = [call for call in (b"a", b"b", b"c", b"d") if answers.answer_for(call, page)]
+        answers.keep([call], page, answer)
+    answers.keep([b"d"], page, answer * 3)
+    kept = [call for call in (b"a", b"b", b"c", b"d") if answers.answer_for([call], page)]
     assert kept == [b"b", b"c"]
+
+
+async def test_readers_of_a_large_result_share_its_encodings_while_it_changes(monkeypatch):
+    """Each encoding is overtaken by a write. Readers come faster than results can be encoded."""
+    encodings, readers = 0, 40
+
+    async def slowly(_offloader, encode):
+        nonlocal encodings
+        encodings += 1
+        return encode()
+
+    async def collect(_offloader, data):
+        await replica.do(Book.write, Page(lines, encodings))
+        await trio.sleep(0.02)
+        return data
+
+    async def read():
+        written = (await replica.look(Book.page)).number
+        assert (await client.read(Book.page)).number >= written
+
+    monkeypatch.setattr("quorum._objects.large_results.INLINE_VALUES_MAX", 10)
+    monkeypatch.setattr(Offloader, "run", slowly)
+    monkeypatch.setattr(Offloader, "collect", collect)
+    address, options = parts(None)
+    async with (
+        quorum.lowlevel.open_replica("a", Book(), **options) as replica,
+        quorum.connect(address, Book) as client,
+    ):
+        await replica.do(Book.write, Page(lines := ("line",) * 20))
+        async with trio.open_nursery() as nursery:
+            for _ in range(readers):
+                nursery.start_soon(read)
+                await trio.testing.wait_all_tasks_blocked()
+    assert encodings < readers / 2

@@ -239,6 +239,8 @@ def _read_greeting(result: object) -> Greeting:
             list(unconnected), str(not_saved), *later,
         ]:  # fmt: skip
             status = release, why, tuple(unconnected), not_saved, *_library_versions(later)
-            return Greeting(Members.from_bytes(members), server, leader, room, *status, version=version)
+            return Greeting(
+                Members.from_bytes(members), server, leader, room, *status, version=version
+            )
         case _:
             raise ProtocolError("its handshake is invalid")
