@@ -17,8 +17,10 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AbstractAsyncContextManager
+from itertools import compress, count
 from logging import INFO, WARNING
 from math import inf
+from operator import is_not
 from random import Random
 from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar
@@ -267,16 +269,12 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
             self._changes.extend(changes)
         self._wake()
 
-    def _difference(self, before: tuple[Row, ...]) -> list[tuple[ChangeKind, Row]]:
-        if before is self._rows:
-            return []
-        same = set(map(id, before)).intersection(map(id, self._rows))  # usually almost all
-        old, changes = {self._key_of(row): row for row in before if id(row) not in same}, []
-        for row in self._rows:
-            if id(row) in same:
-                continue
+    def _difference(self, before: Sequence[Row]) -> list[tuple[ChangeKind, Row]]:
+        before, after = _without_common_ends(before, self._rows)
+        old, changes = {self._key_of(row): row for row in before}, []
+        for row in after:
             was = old.pop(self._key_of(row), None)
-            if was != row:
+            if was is not row and was != row:
                 changes.append((ChangeKind.ADDED if was is None else ChangeKind.UPDATED, row))
         return [(ChangeKind.REMOVED, row) for row in old.values()] + changes
 
@@ -368,6 +366,14 @@ class Subscription(BaseSubscription[Instance, View, Change]):
     def _present(self, changes: list[tuple[ChangeKind, Instance]]) -> list[Change]:
         changes.sort(key=lambda one: (one[0] is not ChangeKind.REMOVED, one[1].modify_index))
         return [Change(self.index, kind, instance) for kind, instance in changes]
+
+
+def _without_common_ends(old: Sequence[Row], new: Sequence[Row]) -> tuple[Sequence[Row], ...]:
+    """Skip the rows that are the same objects at both ends. After one change that is almost all."""
+    start = next(compress(count(), map(is_not, old, new)), min(len(old), len(new)))
+    old, new = old[start:], new[start:]
+    end = next(compress(count(), map(is_not, old[::-1], new[::-1])), min(len(old), len(new)))
+    return old[: len(old) - end], new[: len(new) - end]
 
 
 async def _within(seconds: float, read: Awaitable[Reply[V]]) -> Reply[V]:

@@ -1,4 +1,4 @@
-"""Results that consist of immutable rows, of which a watch sends only those that have changed.
+"""Results that consist of immutable rows, of which a server sends only the changed ones.
 
 The annotation of the result decides. It is a list, a tuple or a dict of immutable rows, or a plain
 record around one, such as `Page(rows, total)`. Rows are compared by identity, which is fast, and

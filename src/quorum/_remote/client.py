@@ -37,7 +37,7 @@ from quorum._log import log_event
 from quorum._objects.as_json import SHOW
 from quorum._objects.commands import CommandMethod, Path, command_of
 from quorum._objects.guarded import with_credential
-from quorum._objects.immutable import LastAnswers
+from quorum._objects.immutable import Immutable, LastAnswers
 from quorum._objects.large_results import digest_of_answer
 from quorum._objects.rows import Rows, split_patch
 from quorum._remote.core.choice import LockedOut
@@ -47,8 +47,9 @@ from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum._remote.drivers.base import ClientDriver
 from quorum._remote.drivers.on_trio import TrioDriver, open_driver
 from quorum._remote.greetings import ask_greeting
+from quorum._remote.last_reads import ROWS_MIN, LastRead, LastReads
 from quorum._remote.methods import describe, describe_query
-from quorum._remote.protocol import AGE
+from quorum._remote.protocol import AGE, UNCHANGED, WITH_BASE
 from quorum._trio.backup_file import write_backup
 from quorum.codec import unpack_mark
 from quorum.errors import (
@@ -109,6 +110,7 @@ class OpenClient:
     idle_timeout: float = inf
     view: View = field(factory=View)
     last_answers: LastAnswers = field(factory=LastAnswers)
+    last_reads: LastReads = field(factory=LastReads)
     watch_numbers: Iterator[int] = field(factory=count)
     driver: TrioDriver = field(init=False)
     claims: Claims = field(init=False)
@@ -151,14 +153,42 @@ class EncodedQuery(NamedTuple):
         """The call as it is sent."""
         return self.keys[0]
 
-    def decode(self, answer: bytes) -> Any:
-        """Return the result in a whole answer."""
-        return self.client.last_answers.decode(self.keys, self.method.client_result, answer)
+    def read(self, *, is_stale: bool) -> RemoteCall[Any]:
+        """Return the call for one result. If the last one was large, it asks for a patch."""
+        last = self.client.last_reads.get(self.data)
+        decode: Callable[[bytes], Any] = partial(self._decode_read, last)
+        decode = partial(_result_with_age, decode) if is_stale else decode
+        call = RemoteCall(READ, self.data, decode, self.client.view)
+        call.is_stale = is_stale
+        if last is not None:
+            base = [self.data, last.digest, str(last.rows.place)]
+            call.data_with_base = WITH_BASE + cbor2.dumps(base)
+        return call
 
-    def decode_changes(self, body: bytes) -> Any:
-        """Return the result in the body of a patch, which must not displace the whole one."""
-        keys = (b"patch " + self.keys[-1],)
-        return self.client.last_answers.decode(keys, self.method.client_result, body)
+    def decode(self, base: Rows | None, answer: bytes) -> tuple[Any, Rows | None]:
+        """Return the whole result, from a patch for `base` or any other answer, and its rows."""
+        (spans, body), place = split_patch(answer), self.method.row_place
+        # The body of a patch must not displace the last whole result.
+        keys = self.keys if spans is None else (b"patch " + self.keys[-1],)
+        result = self.client.last_answers.decode(keys, self.method.client_result, body)
+        rows = None if place is None else place.rows_of(result)
+        if spans is None:
+            return result, rows
+        if base is None or rows is None:
+            raise TypeError(f"the result of {self.method} does not match its annotation")
+        rows = base.patched(spans, rows)
+        return rows.result(), rows
+
+    def _decode_read(self, last: LastRead | None, answer: bytes) -> Any:
+        if last is not None and answer == UNCHANGED:
+            return last.rows.result() if last.shared is None else last.shared
+        result, rows = self.decode(None if last is None else last.rows, answer)
+        if rows is not None and (last is not None or len(rows.items) >= ROWS_MIN):
+            size = max(len(answer), 0 if last is None else last.size)
+            shared = result if isinstance(result, Immutable) else None
+            read = LastRead(digest_of_answer(answer), rows, size, shared)
+            self.client.last_reads.keep(self.data, read)
+        return result
 
 
 class Client(Generic[S]):
@@ -247,14 +277,10 @@ class Client(Generic[S]):
         return await self._shared.driver.run(self._look(query, args, kwargs))
 
     def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
-        asked = self._encode_query(query, args, kwargs)
-        return RemoteCall(READ, asked.data, asked.decode, self._shared.view)
+        return self._encode_query(query, args, kwargs).read(is_stale=False)
 
     def _look(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[tuple[R, float]]:
-        asked = self._encode_query(query, args, kwargs)
-        call = RemoteCall(READ, asked.data, partial(_result_with_age, asked), self._shared.view)
-        call.is_stale = True
-        return call
+        return self._encode_query(query, args, kwargs).read(is_stale=True)
 
     def watch(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -389,9 +415,9 @@ async def read_as_json(client: Client, field: str, *, stale: bool = False) -> by
     return answer[AGE.size :] if stale else answer
 
 
-def _result_with_age(query: EncodedQuery, answer: bytes) -> tuple[Any, float]:
+def _result_with_age(decode: Callable[[bytes], Any], answer: bytes) -> tuple[Any, float]:
     (age,) = AGE.unpack_from(answer)
-    return query.decode(answer[AGE.size :]), age
+    return decode(answer[AGE.size :]), age
 
 
 def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
@@ -446,14 +472,7 @@ class RemoteWatch(Generic[R]):
 
     def _decode(self, base: Rows | None, answer: bytes) -> _Received:
         """Decode an answer. This may run in another thread, and its caller may be cancelled."""
-        (spans, body), place = split_patch(answer), self._query.method.row_place
-        result = self._query.decode(body) if spans is None else self._query.decode_changes(body)
-        rows = None if place is None else place.rows_of(result)
-        if spans is not None:
-            if base is None or rows is None:
-                raise TypeError(f"the result of {self._query.method} does not match its annotation")
-            rows = base.patched(spans, rows)
-            result = rows.result()
+        result, rows = self._query.decode(base, answer)
         return _Received(result, rows, not (base and rows and rows.is_same(base)))
 
     def _advance(self, call: RemoteCall[_Received], rows: Rows | None) -> None:

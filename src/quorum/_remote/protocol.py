@@ -13,7 +13,8 @@ Each request of an operator has the client's token, which may be empty. A call c
 
 A watch is `[number, "watch", call, digest of the last answer, whether to wait, ID of the read]`.
 Since version 4, the number of the watch and the place of its rows may follow. Then the answer may
-be a patch for the last one (`quorum._objects.rows`).
+be a patch for the last one (`quorum._objects.rows`). The call of a read asks for the same as
+`WITH_BASE` and `[call, digest of the last answer, place of the rows]`.
 
 A client that has given up a watch sends `[another number, "cancel", number]`, and ignores both
 replies.
@@ -49,7 +50,13 @@ from quorumkit._versions import Versions, negotiate
 VERSIONS: Final = Versions(3, 4)
 
 PATCHES_SINCE: Final = 4
-"""The first version in which a watch may be answered by a patch."""
+"""The first version in which a watch or a read may be answered by a patch."""
+
+WITH_BASE: Final = b"\x1e"
+"""Begins a call of a read that accepts a patch. It is invalid CBOR, so no other call begins so."""
+
+UNCHANGED: Final = b"\x1f"
+"""The answer to such a call if the client has the result already. It is invalid CBOR too."""
 
 POLL_SECONDS: Final = 5.0
 """While watches wait, their server passes a read barrier this often. If that fails, so do they, and

@@ -1,4 +1,4 @@
-"""The last result that each watch of a client has got, so that the next one can be a patch."""
+"""The last results that watches and reads have got, so that the next answers can be patches."""
 
 from __future__ import annotations
 
@@ -11,13 +11,16 @@ import trio
 from quorum._objects.rows import Rows
 
 KEPT_SECONDS: Final = 60.0
-"""A watch that has not asked again within this time gets its next result whole."""
+"""A client that has not asked again within this time gets its next result whole."""
 
 ROWS_MAX: Final = 5_000_000
 """The rows of all kept results. They are shared with the state, so each costs only a reference."""
 
 ENTRY_ROWS: Final = 100
 """The additional charge for each result."""
+
+RESULTS_PER_READ: Final = 16
+"""The places for the results of one read on one connection. Several calls may be under way."""
 
 
 class _Sent(NamedTuple):
@@ -27,7 +30,7 @@ class _Sent(NamedTuple):
 
 
 class SentRows:
-    """The results of the watches that are between two requests. Losing one is harmless."""
+    """The results that clients will name in their next requests. Losing one is harmless."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, _Sent] = OrderedDict()
@@ -39,6 +42,15 @@ class SentRows:
             return None
         self._size -= ENTRY_ROWS + len(sent.rows.items)
         return sent.rows if sent.digest == seen else None
+
+    def find_read(self, read: Hashable, seen: bytes) -> Rows | None:
+        """Return the result that a read has got with the answer that has this digest."""
+        sent = self._entries.get(_place_of(read, seen))
+        return sent.rows if sent is not None and sent.digest == seen else None
+
+    def keep_read(self, read: Hashable, digest: bytes, rows: Rows) -> None:
+        """Like `keep`, but most of the read's earlier results stay."""
+        self.keep(_place_of(read, digest), digest, rows)
 
     def keep(self, watch: Hashable, digest: bytes, rows: Rows) -> None:
         """Remember the result that a client has after the answer with this digest."""
@@ -54,3 +66,7 @@ class SentRows:
             if self._size <= ROWS_MAX and trio.current_time() < oldest.expires:
                 return
             self.take(watch, b"")
+
+
+def _place_of(read: Hashable, digest: bytes) -> Hashable:
+    return read, int.from_bytes(digest) % RESULTS_PER_READ

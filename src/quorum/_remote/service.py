@@ -71,6 +71,7 @@ from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._bridge.callers import Facade
 from quorumkit._errors import first_error
 from quorumkit._nursery import background_tasks
+from quorumkit._strict_cbor import STRICT
 from quorumkit._versions import Versions
 from quorumkit._waiting_room import WaitingRoom
 
@@ -238,7 +239,7 @@ class Service:
                 if kind == "propose":
                     await self._write(header, calls, answers)
                 else:
-                    await self._read(header, calls, answers, is_stale=kind == "look")
+                    await self._read(header, calls, answers, connection, is_stale=kind == "look")
             except Exception as error:
                 answers.count_failure(calls, error)
                 raise
@@ -409,15 +410,21 @@ class Service:
         return Write(path, command, (), arguments, self._gate.caller_of(token))
 
     async def _read(
-        self, read_id: bytes, calls: list[bytes], answers: Answers, *, is_stale: bool
+        self,
+        read_id: bytes,
+        calls: list[bytes],
+        answers: Answers,
+        connection: Connection,
+        *,
+        is_stale: bool,
     ) -> None:
         """Answer a batch of queries after one read barrier; concurrently if `in_thread`."""
-        look = self._look_with_age if is_stale else self._look
+        look = self._look_with_age if is_stale else self._answer_read
 
         async def answer(position: int, call: bytes) -> None:
             result: bytes | Exception | None = None
             try:
-                result = await look(self._query(call), b"%s%d" % (read_id, position))
+                result = await look(call, b"%s%d" % (read_id, position), connection)
             except (CommandFailed, Denied, TypeError, ValueError) as error:
                 result = error
             except Exception:  # leave the answer None, so that the client repeats this query alone
@@ -464,10 +471,25 @@ class Service:
             self._keep_answer(read_id, answer)
         return answer
 
-    async def _look_with_age(self, query: Query, read_id: bytes) -> bytes:
+    async def _answer_read(self, call: bytes, read_id: bytes, connection: Connection) -> bytes:
+        """Return the answer to one query of a batch; a patch, if the client's base is known."""
+        call, seen, place = _split_base(call)
+        query, read = self._query(call, place), (connection, call)
+        found: Rows | bytes = await self._look(query, read_id)
+        if not isinstance(found, Rows):
+            return found
+        base = self._sent_rows.find_read(read, seen)
+        if base is not None and found == base:
+            self._sent_rows.keep_read(read, seen, base)
+            return protocol.UNCHANGED
+        answer = (await self._watches.runner.patch(query, found, base)).to_bytes(seen)
+        self._sent_rows.keep_read(read, digest := digest_of_answer(answer), found)
+        return protocol.UNCHANGED if digest == seen else answer
+
+    async def _look_with_age(self, call: bytes, read_id: bytes, connection: Connection) -> bytes:
         is_kept = read_id in self._slow_answers  # then it is from an earlier state
         current_at = -inf if is_kept else self._watches.runner.current_at
-        answer: bytes = await self._look(query, read_id)
+        answer = await self._answer_read(call, read_id, connection)
         return protocol.AGE.pack(trio.current_time() - current_at) + answer
 
     async def _watch(
@@ -652,6 +674,17 @@ def _is_batch(request: list[Any]) -> bool:
     kind, _, calls = request
     is_valid = len(calls) <= BATCH_CALLS_MAX and set(map(type, calls)) == {bytes}
     return is_valid and kind in ("propose", "read", "look")
+
+
+def _split_base(data: bytes) -> tuple[bytes, bytes, str]:
+    """Return the call of a read, the digest of its last answer, and the place of its rows."""
+    if not data.startswith(protocol.WITH_BASE):
+        return data, b"", ""
+    with suppress(cbor2.CBORDecodeError):
+        match cbor2.loads(data.removeprefix(protocol.WITH_BASE), **STRICT):
+            case [bytes(call), bytes(seen), str(place)]:
+                return call, seen, place
+    raise TypeError("a read with a base consists of a call, a digest and a place")
 
 
 def _decode_call(data: bytes) -> tuple[str, str, dict[str, Any], bytes | None, bool]:

@@ -122,6 +122,27 @@ async def test_only_changed_rows_travel_and_the_result_equals_a_read(query, answ
         assert max(answers[1:]) < answers[0] / 5
 
 
+@pytest.mark.parametrize("how", ["read", "look"])
+@pytest.mark.parametrize("query", [Market.by_name, Market.page])
+async def test_a_large_read_gets_only_the_rows_that_have_changed(query, how, answers):
+    """Several reads are under way at once, and each result is asked for twice."""
+
+    async def check():
+        assert repr(await replica.read(query)) == repr(await getattr(client, how)(query))
+
+    async with open_market() as (replica, client):
+        await check()
+        await check()  # the server now knows that this client keeps its results
+        whole = answers.pop()
+        for revision in range(1, 10):
+            await replica.do(Market.write, [Offer(f"{revision * 13:03}", 1, revision)])
+            async with trio.open_nursery() as nursery:
+                for _ in range(3):
+                    nursery.start_soon(check)
+            await check()
+        assert sorted(answers)[len(answers) // 2] < whole / 5
+
+
 async def test_a_caller_may_change_its_result():
     """The next one is built from the watch's own rows."""
     async with open_market() as (replica, client):
@@ -204,7 +225,9 @@ async def test_peers_with_version_3_exchange_whole_results(monkeypatch, answers)
         await anext(watch)
         await replica.do(Market.write, [Offer("000", 1)])
         assert await replica.read(Market.by_name) == await anext(watch)
-        assert answers[1] > answers[0] / 2
+        for _ in range(3):
+            assert await replica.read(Market.by_name) == await client.read(Market.by_name)
+        assert min(answers) > answers[0] / 2
 
 
 @frozen

@@ -47,6 +47,8 @@ class RemoteCall(Generic[R]):
     """True for a write that has no timeout."""
     is_stale = False
     """True for a read that needs no read barrier."""
+    data_with_base = b""
+    """Replaces the `data` of a read at a server that can send patches."""
     is_over = False
     """True if it has an answer or an error, or was cancelled."""
     answer: Any = None
@@ -72,6 +74,12 @@ class RemoteCall(Generic[R]):
     def writes(self) -> bool:
         """True if the call changes something, so that its outcome can be in doubt."""
         return self.operation in _CHANGING
+
+    def data_for(self, version: int) -> Any:
+        """Return the encoded call in this version of the protocol."""
+        return (
+            self.data_with_base if self.data_with_base and version >= PATCHES_SINCE else self.data
+        )
 
     def result(self) -> R:
         """Return the result or raise the error. Only the caller may do this."""
@@ -143,7 +151,7 @@ class ClientRequest:
     def fields(self, version: int) -> tuple[object, ...]:
         """Return the message of the next attempt, without the calls that were cancelled."""
         if self.is_batch:
-            calls = [GAP if call is None else call.data for call in self.calls]
+            calls = [GAP if call is None else call.data_for(version) for call in self.calls]
             if self.session is None:
                 return "look" if self.is_stale else "read", self.read_id, calls
             return "propose", self.session.header(self.sequence), calls
@@ -166,7 +174,7 @@ def in_batches(calls: Sequence[RemoteCall[Any]]) -> list[list[RemoteCall[Any]]]:
         if call.operation not in (WRITE, READ):
             groups.append([call])
             continue
-        size = len(call.data) + CALL_OVERHEAD_BYTES
+        size = len(call.data_with_base or call.data) + CALL_OVERHEAD_BYTES
         batch, batch_size = open_batches.get(kind, ([], 0))
         if (
             0 < len(batch) < batches.BATCH_CALLS_MAX

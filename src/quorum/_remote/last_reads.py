@@ -1,0 +1,50 @@
+"""The last large results of a client's reads, so that the next answers can be patches."""
+
+from __future__ import annotations
+
+from threading import Lock
+from typing import Any, Final, NamedTuple
+
+from quorum._objects.rows import Rows
+
+ROWS_MIN: Final = 100
+"""A result with fewer rows is quick to send whole."""
+
+ROWS_MAX: Final = 50_000
+BYTES_MAX: Final = 16 << 20
+"""The limits for all kept results, and for their encoded sizes. The oldest ones make room."""
+
+
+class LastRead(NamedTuple):
+    """A result, with the digest of the answer that has led to it."""
+
+    digest: bytes
+    rows: Rows
+    size: int
+    """The bytes of the largest answer so far."""
+    shared: Any
+    """The result itself if it is `Immutable`, or else None."""
+
+
+class LastReads:
+    """The last large result of each encoded call. Any thread may use it."""
+
+    def __init__(self) -> None:
+        self._entries: dict[bytes, LastRead] = {}
+        self._lock = Lock()
+
+    def get(self, call: bytes) -> LastRead | None:
+        """Return the last result of a call, if it is kept."""
+        return self._entries.get(call)
+
+    def keep(self, call: bytes, read: LastRead) -> None:
+        """Replace the last result of a call."""
+        with self._lock:
+            self._entries.pop(call, None)
+            if len(read.rows.items) >= ROWS_MIN:
+                self._entries[call] = read
+            rows = sum(len(each.rows.items) for each in self._entries.values())
+            size = sum(each.size for each in self._entries.values())
+            while rows > ROWS_MAX or size > BYTES_MAX:
+                oldest = self._entries.pop(next(iter(self._entries)))
+                rows, size = rows - len(oldest.rows.items), size - oldest.size
