@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar, Unpack
 from uuid import uuid4
@@ -522,10 +521,14 @@ class Catalog(BaseCatalog):
         async def lookup(*args: Any, **kwargs: Any) -> Reply[View]:
             return await self.call(Lookups.lookup, *args, **kwargs)
 
+        async def follow(name: str, index: int, checksum: int) -> Reply[View]:
+            return await self.call(Subscribers.follow, name, index, checksum)
+
         # An agent that passes a call on to another data centre would hide the loss of its contact.
-        follow = None if self._datacenter else partial(self.call, Subscribers.follow)
+        at_agent = None if self._datacenter else follow
         heard_at = self._access.heard_at if isinstance(self._access, RemoteAgent) else None
-        return Subscribing(Subscription(name, lookup, self.random, follow, heard_at), self.nursery)
+        subscription = Subscription(name, lookup, self.random, at_agent, heard_at)
+        return Subscribing(subscription, self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
         """Follow the keys under a prefix: first all of them, then each change.

@@ -37,19 +37,20 @@ class RowPlace:
 
     path: tuple[tuple[type, str], ...]
     """The records around the rows, each with the field that leads to them."""
-    container: type
+    container: Any
+    """`list`, `tuple` or `dict`."""
 
     def __str__(self) -> str:
         return ".".join([*(name for _, name in self.path), self.container.__name__])
 
     def rows_of(self, result: Any) -> Rows | None:
         """Take a result apart; return None if it does not match its annotation."""
-        part = result
+        part: Any = result
         for kind, name in self.path:
             if type(part) is not kind:
                 return None
             part = getattr(part, name)
-        if type(part) is not self.container:
+        if part.__class__ != self.container:
             return None
         items = tuple(part.items() if self.container is dict else part)
         return Rows(self, self.with_items(result, ()), items)

@@ -17,7 +17,7 @@ from catalog._port.offers import Offers
 from catalog._registry.keys.values import KeyChange
 from catalog.errors import Indeterminate
 from catalog.parts import Keys, Policy, Services, Tokens
-from catalog.testing import _network, open_cluster
+from catalog.testing import open_cluster
 from quorum.recover import recover
 from quorumkit._versions import Versions
 from tests.catalog.node.access.conftest import ROOT, create
@@ -34,7 +34,7 @@ def traffic(monkeypatch):
         sizes.append(len(data))
         await send(stream, data)
 
-    monkeypatch.setattr(_network.MemorySendStream, "send_all", counted)
+    monkeypatch.setattr(trio.testing.MemorySendStream, "send_all", counted)
     return sizes
 
 
@@ -138,7 +138,9 @@ async def test_a_new_subscriber_without_a_quorum_gets_stale_state(autojump_clock
         await trio.sleep(10)
         async with agent.subscribe("web") as web, agent.subscribe_keys("config/") as config:
             with trio.fail_after(5):
-                assert (1, 1) == (len((await anext(web)).instances), len(await anext(config)))
+                await anext(web)
+                await anext(config)
+            assert (1, 1) == (len(web.view.instances), len(config.view))
             assert all(one.age >= 10 and not one.connected for one in (web, config))
             await cluster.start("s1")
             await trio.sleep(15)

@@ -238,7 +238,8 @@ def _read_greeting(result: object) -> Greeting:
             str(server), str() | None as leader, bool(room), str(release), str(why),
             list(unconnected), str(not_saved), *later,
         ]:  # fmt: skip
-            status = release, why, tuple(unconnected), not_saved, *_library_versions(later)
+            status: tuple[Any, ...] = release, why, tuple(unconnected), not_saved
+            status += _library_versions(later)
             return Greeting(
                 Members.from_bytes(members), server, leader, room, *status, version=version
             )
