@@ -321,16 +321,17 @@ class Subscription(BaseSubscription[Instance, View, Change]):
         return view
 
     async def _fetch(self, options: ReadOptions) -> Reply[tuple[Instance, ...]]:
-        reply: Reply[Any] = await self._lookup(self.name, options, healthy=False)
-        is_all_hidden = reply.filtered and not (reply.value.instances or reply.cached)
-        if is_all_hidden and self.known and reply.index != self.index:
-            self._take((), reply.index)  # report the removals before the denial that follows
-        return evolve_unchecked(reply, value=self._instances_of(reply))
+        return self._with_rows(await self._lookup(self.name, options, healthy=False))
 
     async def _fetch_next(self) -> Reply[tuple[Instance, ...]]:
         assert self._follow_at_agent is not None, "else `_follows_at` never comes"
         checksum = checksum_of(self._rows)
-        reply: Reply[Any] = await self._follow_at_agent(self.name, self.index, checksum)
+        return self._with_rows(await self._follow_at_agent(self.name, self.index, checksum))
+
+    def _with_rows(self, reply: Reply[Any]) -> Reply[tuple[Instance, ...]]:
+        is_all_hidden = reply.filtered and not (reply.value.instances or reply.cached)
+        if is_all_hidden and self.known and reply.index != self.index:
+            self._take((), reply.index)  # report the removals before the denial that follows
         return evolve_unchecked(reply, value=self._instances_of(reply))
 
     async def _read(self, wait: float) -> None:
