@@ -328,6 +328,8 @@ class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Gene
         during which its `connected` is false. Results never go back in time, also if the server
         changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
         only if the servers refuse this client, as they do for a wrong secret.
+
+        If the result is a list, a tuple or a dict of immutable rows, only changed rows are sent.
         """
         return BlockingWatch(self.inner._encode_query(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
