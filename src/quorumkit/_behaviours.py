@@ -9,7 +9,7 @@ version is independent of the application's version, which `@migration` raises.
 To change what a logged command stores, returns or raises, or what a digest contains, name the new
 behaviour below, and keep the old one in the other branch:
 
-    if SORTED_DIGESTS.is_active():
+    if SORTED_TABLES.is_active():
         ...
 
 A fix that takes effect before a command is logged, or only in queries, needs no entry here. Never
@@ -65,8 +65,25 @@ class Behaviour:
 
 # Tables and encodings.
 
-SORTED_DIGESTS: Final = Behaviour(since=2)
-"""A digest lists the rows of a table in key order. Before, it used their insertion order."""
+SORTED_TABLES: Final = Behaviour(since=2)
+"""Digests, snapshots and results list the rows of a table in key order, and None, plain enums,
+records and frozensets can be sorted as keys. Before, they used the insertion order."""
+
+CHECKED_ROWS: Final = Behaviour(since=2)
+"""`Table.put` refuses an unsortable key or a row that cannot be stored, and rows are read-only."""
+
+RESTORED_TABLES: Final = Behaviour(since=2)
+"""A failed command gets back the tables that it has replaced by an assignment."""
+
+MAPPING_TABLES: Final = Behaviour(since=2)
+"""`reversed`, `==` and `bool` treat a `Table` or a `KeptTable` as a mapping, and an empty table
+refuses an attribute that its rows cannot have."""
+
+STORED_FOLDS: Final = Behaviour(since=2)
+"""The encoding of a `datetime` keeps its `fold`, also without a `ZoneInfo`."""
+
+STORED_ENUMS: Final = Behaviour(since=2)
+"""A snapshot keeps the member of an enum in a `str` or `int` field. Before, it kept its value."""
 
 NEWER_BACKUPS: Final = Behaviour(since=2)
 """A command can load a backup of library version 2, as the agent's restore does. 0.6 refuses it."""

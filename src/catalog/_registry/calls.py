@@ -62,8 +62,24 @@ def caller() -> Caller:
 
 
 def now() -> quorum.Moment:
-    """Return the index and the cluster time of the running command."""
-    return quorum.current_call().at
+    """Return the index and the cluster time of the running command; `NOW` in a unit test."""
+    call = _call_unless_tested()
+    return quorum.NOW if call is None else call.at
+
+
+def _call_unless_tested() -> quorum.Call | None:
+    """Return the running call, or None if a unit test has called a command as a plain method."""
+    try:
+        return quorum.current_call()
+    except RuntimeError:
+        if _served_moment(None) is not quorum.NOW:  # a server runs a class that is no registry
+            raise
+        return None
+
+
+@quorum.command
+def _served_moment(_self: None, at: quorum.Moment = quorum.NOW) -> quorum.Moment:
+    return at  # a command that another one calls gets its moment
 
 
 def reply(value: T, index: int) -> Reply[T]:
@@ -79,7 +95,9 @@ def announce(event: str, *details: object) -> None:
     announces it need not know the others. A part that an upgrade adds reacts only once all servers
     have it.
     """
-    call, depth = quorum.current_call(), _DEPTH.get()
+    call, depth = _call_unless_tested(), _DEPTH.get()
+    if call is None:
+        return
     if depth >= REACTION_DEPTH_MAX:
         raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
     names = [one.name for one in attrs.fields(type(call.root)) if one.name not in call.new_fields]

@@ -17,9 +17,9 @@ dead process alive.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from functools import reduce
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, overload
 
 import attrs
 from attrs import Factory, define, frozen
@@ -29,8 +29,8 @@ from catalog._callers import ANY_WRITE, MANAGE, UNRESTRICTED, Need, needs, needs
 from catalog._registry.calls import announce, caller, registry
 from catalog._registry.timers import Timers, end_due
 from catalog.errors import Refusal, Refused
-from quorum.batteries import Table
-from quorumkit._behaviours import NEEDS_OF_HOLDS
+from quorum.batteries import Selection, Table
+from quorumkit._behaviours import MAPPING_TABLES, NEEDS_OF_HOLDS
 
 Row = TypeVar("Row")
 
@@ -76,8 +76,11 @@ class RowHeld(Refused):
 
 
 @define
-class KeptTable(quorum.lowlevel.Expiring, Generic[Row]):
-    """Immutable rows by a text key, each of which is removed unless it is renewed.
+class KeptTable(quorum.lowlevel.Expiring, Mapping[str, Row], Generic[Row]):
+    """A mapping of immutable rows by string keys. Each row is removed unless it is renewed.
+
+    It has all reading methods of a `Table`. In a unit test without a server, the time is 0, and no
+    reactions run.
 
     To react to each removal within the same command, also after an expiry or the end of a block,
     give the registry or one of its parts a method `_on_row_removed(self, table, row)`.
@@ -88,17 +91,71 @@ class KeptTable(quorum.lowlevel.Expiring, Generic[Row]):
     holds: Table[str, Hold] = Factory(Table)
     timers: Timers = Factory(Timers)
 
-    def get(self, key: str) -> Row | None:
+    def get(self, key: str, default: Row | None = None) -> Row | None:  # type: ignore[override]
         """See `Table.get`."""
-        return self.rows.get(key)
+        return self.rows.get(key, default)
 
-    def where(self, attribute: str, value: Any) -> dict[str, Row]:
+    def where(self, attribute: str, value: Any, limit: int | None = None) -> dict[str, Row]:
         """See `Table.where`."""
-        return self.rows.where(attribute, value)
+        return self.rows.where(attribute, value, limit)
 
-    def scan(self) -> dict[str, Row]:
-        """Return all rows, sorted by their keys."""
-        return self.rows.scan()
+    def distinct(self, attribute: str) -> list[Any]:
+        """See `Table.distinct`."""
+        return self.rows.distinct(attribute)
+
+    def scan(
+        self, start: str | None = None, stop: str | None = None, limit: int | None = None
+    ) -> dict[str, Row]:
+        """See `Table.scan`."""
+        return self.rows.scan(start, stop, limit)
+
+    def starting_with(self, prefix: str) -> dict[str, Row]:
+        """See `Table.starting_with`."""
+        return self.rows.starting_with(prefix)
+
+    @overload
+    def select(
+        self, *, prefix: str | None = None, start: str | None = None, stop: str | None = None
+    ) -> Selection[str, Row, str]: ...
+    @overload
+    def select(self, attribute: str, value: Any) -> Selection[str, Row, str]: ...
+    @overload
+    def select(
+        self, attribute: str, *, prefix: Any = None, start: Any = None, stop: Any = None
+    ) -> Selection[str, Row, tuple[Any, str]]: ...
+    def select(self, *args: Any, **kwargs: Any) -> Any:
+        """See `Table.select`."""
+        return self.rows.select(*args, **kwargs)
+
+    def keys(self) -> KeysView[str]:
+        """See `Table.keys`."""
+        return self.rows.keys()
+
+    def values(self) -> ValuesView[Row]:
+        """See `Table.values`."""
+        return self.rows.values()
+
+    def items(self) -> ItemsView[str, Row]:
+        """See `Table.items`."""
+        return self.rows.items()
+
+    def __getitem__(self, key: str) -> Row:
+        return self.rows[key]
+
+    def __contains__(self, key: str) -> bool:  # type: ignore[override]  # clients need the type
+        return key in self.rows
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.rows)
+
+    def __reversed__(self) -> Iterator[str]:
+        return reversed(self.rows.keys())  # type: ignore[call-overload, no-any-return]
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def __bool__(self) -> bool:
+        return bool(self.rows) or not MAPPING_TABLES.is_active()
 
     def hold(self, key: str, row: Row, holder: Holder, *, ttl: float) -> None:
         """Write the row of a `keep` block. It expires `ttl` seconds after the last renewal."""

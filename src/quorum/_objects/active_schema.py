@@ -130,6 +130,13 @@ class ActiveSchema:
         places = (one.place.removeprefix(".") for one in found if one.kind == "field")
         return frozenset(filter(str.isidentifier, places))
 
+    @cached_property
+    def former_dicts(self) -> list[tuple[str, ...]]:
+        """The paths of the fields that have tables in this release, and dicts in the recorded one."""
+        found = self._writers[STATE].differences() if self.changes(STATE) else ()
+        places = (one.place.partition("[")[0] for one in found if one.kind == "table")
+        return [tuple(place.split(".")[1:]) for place in places]
+
     def check_follows(self, previous: ActiveSchema | None) -> None:
         """Raise `MachineTooOld` if these schemas give a new field another default than we did.
 

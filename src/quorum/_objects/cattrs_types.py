@@ -76,6 +76,8 @@ from quorum._objects.records import (
 from quorum._objects.stored_records import record_maker
 from quorum._objects.tuples import UntypedTuple
 from quorum._objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
+from quorumkit._behaviours import STORED_FOLDS
+from quorumkit._read_only import plain_class
 
 T = TypeVar("T")
 
@@ -83,6 +85,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 _TIMESTAMP_YEARS: Final = range(1700, 2240)
 """The years in which a float has room for the microseconds of a timestamp."""
+
+_FOLD: Final = "[]1"
+"""Ends the text of a time without a `ZoneInfo` in the hour that repeats when summer time ends."""
 
 _RUN_ITEMS: Final = 10_000
 """How many elements of a set are sorted at once. That takes about one time slice of a thread."""
@@ -382,7 +387,7 @@ def _sorted(items: Iterable[Any]) -> list[Any]:
 def _plain_list(kind: Any, converter: Any) -> Callable[[Any], Any]:
     """Sort a set that a command has stored in place of a list, or else the digests would differ."""
     items = iterable_unstructure_factory(kind, converter, list)
-    return lambda value: _sorted(items(value)) if value.__class__ is set else items(value)
+    return lambda value: _sorted(items(value)) if plain_class(value) is set else items(value)
 
 
 def _has_unhashable_keys(kind: Any) -> bool:
@@ -410,10 +415,13 @@ def _plain_dict(kind: Any, converter: Any) -> Callable[[Mapping[Any, Any]], dict
 def _plain_datetime(moment: datetime) -> float | str:
     """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name.
 
-    The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`.
+    The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`. Without
+    such a zone, the brackets are empty, and are written only for the second of two equal times.
     """
     if key := _zone_key(moment):
         return f"{moment.isoformat()} [{key}]{moment.fold}"
+    if moment.fold and STORED_FOLDS.is_active():
+        return f"{moment.isoformat()} {moment.tzname() or ''}{_FOLD}"
     if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
         return moment.timestamp()
     return f"{moment.isoformat()} {moment.tzname() or ''}"
@@ -426,6 +434,8 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     moment = datetime.fromisoformat(text)
     if zone := re.fullmatch(r"\[(.+)]([01])", name):
         return moment.replace(tzinfo=_zone(zone[1]), fold=int(zone[2]))
+    if name.endswith(_FOLD) and STORED_FOLDS.is_active():
+        moment, name = moment.replace(fold=1), name.removesuffix(_FOLD)
     offset = moment.utcoffset()
     if offset is None or (not offset and name == "UTC"):
         return moment

@@ -40,6 +40,7 @@ from quorum._objects.records import (
 )
 from quorum._objects.shared_objects import has_identity
 from quorum._objects.stored_records import column_maker, is_read_only_mapping
+from quorum._objects.table_fields import is_table_type
 from quorum._objects.unions import members_of
 
 LEVELS_MAX: Final = 10
@@ -118,7 +119,7 @@ class Columns:
         for name, layout in fields.items():
             if isinstance(layout, layouts.Dicts) and is_read_only_mapping(kind, name):
                 fields[name] = evolve(layout, kind=MappingProxyType)
-        is_simple = only_stores_fields(kind) or only_checks_fields(kind)
+        is_simple = only_stores_fields(kind) or only_checks_fields(kind) or is_table_type(kind)
         return layouts.Records(*common, is_simple, column_maker(kind))
 
 

@@ -548,8 +548,8 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
                 f"servers would never see the change: write `replica.do({known}, ...)`"
             )
         if running is not None and known.moment is not None:
-            return in_transaction(known.call_within, running.moment, self, args, kwargs)
-        return in_transaction(known.method, self, *args, **kwargs)
+            return in_transaction(self, known.call_within, running.moment, self, args, kwargs)
+        return in_transaction(self, known.method, self, *args, **kwargs)
 
     return wraps(known.method)(_share_class_cell(guarded, known.method))
 

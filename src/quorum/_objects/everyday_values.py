@@ -24,6 +24,7 @@ from quorum._objects.hooks import Hooks
 from quorum._objects.object_graph import SCALARS, field_names, records_in
 from quorum._objects.running import IN_QUERY
 from quorum._objects.tuples import UntypedTuple
+from quorumkit._read_only import PLAIN_CLASSES
 
 DEQUE: Final = "~deque"
 DEFAULTDICT: Final = "~defaultdict"
@@ -126,6 +127,7 @@ def untyped_hooks(hooks_of: Callable[[Any], Hooks], convert: Callable[[Any], Any
         kind = value.__class__
         if kind in SCALARS or kind is object:  # a bare `object()` is left for CBOR to refuse
             return value
+        kind = PLAIN_CLASSES.get(kind, kind)
         if kind in _TIME_LABELS:
             return {_TIME_LABELS[kind]: hooks_of(kind).plain(value)}
         if kind is list:

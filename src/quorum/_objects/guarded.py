@@ -24,7 +24,7 @@ import cbor2
 from attrs import field, frozen
 
 from quorum._log import log_event
-from quorum._objects.running import NOW, Moment
+from quorum._objects.running import Moment
 from quorum.errors import Denied
 
 R = TypeVar("R")
@@ -48,7 +48,7 @@ class Call:
     root: Any = field(repr=False)
     """The whole replicated object. A watch of a part notices only changes of its tables."""
     is_command: bool = False
-    at: Moment = NOW
+    at: Moment = Moment()
     """The moment of a command, while it is applied."""
     host: str = ""
     """The client's host, for logs. Empty for a `Replica`, and while a command is applied."""

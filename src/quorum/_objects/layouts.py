@@ -34,6 +34,7 @@ from quorum._objects.interruptible import Interruptible, dumps
 from quorum._objects.object_graph import are_only_parts, blocks, differ
 from quorum._objects.pydantic_models import GIVEN, model_maker, required_fields, writes_given
 from quorum._objects.stored_records import record_maker
+from quorumkit._read_only import PLAIN_CLASSES, plain_class
 
 Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
 """Makes records from the values of their fields, with one list for each field."""
@@ -93,6 +94,10 @@ class Layout:
 
 def _are_all(kind: type, values: list[Any]) -> bool:
     return set(map(type, values)) == {kind}
+
+
+def _are_containers(kind: type, values: list[Any]) -> bool:
+    return {PLAIN_CLASSES.get(one, one) for one in set(map(type, values))} == {kind}
 
 
 # Values without parts.
@@ -228,7 +233,7 @@ class Unions(Layout):
     """The layouts are made at their first use, because most values need only one of them."""
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        member = self.members.get(type(value))
+        member = self.members.get(plain_class(value))
         return member is not None and member().proves(value, seen)
 
 
@@ -266,12 +271,14 @@ class Lists(Layout):
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        if self.kind is list:
+        if (kind := type(value)) is list:
             seen.append(id(value))
-        return type(value) is self.kind and all(map(self.items.proves, value, repeat(seen)))
+        if kind is not self.kind and plain_class(value) is not self.kind:
+            return False
+        return not value or all(map(self.items.proves, value, repeat(seen)))
 
     def fits(self, values: list[Any]) -> bool:
-        return _are_all(self.kind, values)
+        return _are_containers(self.kind, values)
 
     def _split(self, values: list[Any], *, verify: bool) -> Column:
         return ["lists", _lengths(values), _pack_items(self.items, values, verify=verify)]
@@ -290,9 +297,9 @@ class Sets(Layout):
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        if self.kind is set:
+        if type(value) is set:
             seen.append(id(value))
-        if type(value) is not self.kind or not _is_safe_key(self.items):
+        if plain_class(value) is not self.kind or not _is_safe_key(self.items):
             return False
         return all(map(self.items.proves, value, repeat(seen)))
 
@@ -306,18 +313,19 @@ class Dicts(Layout):
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        if self.kind is dict:
+        if (kind := type(value)) is dict:
             seen.append(id(value))
-        return (
-            type(value) is self.kind
-            and _is_safe_key(self.keys)
+        if kind is not self.kind and plain_class(value) is not self.kind:
+            return False
+        return not value or (
+            _is_safe_key(self.keys)
             and not (len(value) == 1 and (label_of(dict(value)) or is_mismatch(value)))
             and all(map(self.keys.proves, value, repeat(seen)))
             and all(map(self.items.proves, value.values(), repeat(seen)))
         )
 
     def fits(self, values: list[Any]) -> bool:
-        return _are_all(self.kind, values)
+        return _are_containers(self.kind, values)
 
     def _split(self, values: list[Any], *, verify: bool) -> Column:
         keys = _pack_items(self.keys, values, verify=verify)

@@ -18,7 +18,8 @@ from typing import Any, Final, get_type_hints
 from quorum._objects.commands import Path
 from quorum._objects.object_graph import SCALARS, field_names, has_more_values
 from quorum._objects.records import is_frozen
-from quorum._objects.table import outside_tables, tables_in
+from quorum._objects.table import outside_tables
+from quorum._objects.table_fields import tables_in
 from quorum._objects.topics import APPLICATION, EVERYTHING, TRACKED, Topic
 from quorum._objects.unions import NATIVE_TYPES
 

@@ -37,6 +37,7 @@ from quorum._objects.records import as_key, field_hint, field_hints, has_overrid
 from quorum._objects.stored_records import record_maker
 from quorum._objects.unions import members_of, union_hooks
 from quorumkit._caching import cached_property
+from quorumkit._read_only import plain_class
 
 _NUMPY: Final = "numpy."
 """Begins the label of a scalar of NumPy."""
@@ -68,6 +69,10 @@ class TolerantForm:
         """Undo `plain`."""
         return self.hooks_of(self._annotation).typed(plain)
 
+    def can_name(self, kind: type) -> bool:
+        """Return whether a value of this class can be kept where the annotation has another."""
+        return self._classes.get(kind.__name__) is kind
+
     @cached_property
     def _classes(self) -> dict[str, Any]:
         """The classes that a label can name: those that each reader is sure to have imported."""
@@ -95,12 +100,12 @@ class TolerantForm:
                 return value
             if _is_numpy_scalar(value):
                 return {MISMATCH: [_NUMPY + type(value).__name__, value.item()]}
-            own = dict if isinstance(value, defaultdict) else type(value)
+            own = dict if isinstance(value, defaultdict) else plain_class(value)
             if by_parts and own in classes and not _has_fixed_length(members[0]):
                 return hooks.plain(value)
             if kept := _if_unchanged(hooks, value):
                 return kept[0]
-            if own is kind or self._classes.get(own.__name__) is not own:
+            if own is kind or not self.can_name(own):
                 return form.plain(value)  # the caller's comparison then names its place
             return {MISMATCH: [own.__name__, self.hooks_of(own).plain(value)]}
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
@@ -19,6 +21,7 @@ import attrs
 from quorum._objects.custom_types import CUSTOM_TYPES
 from quorum._objects.pydantic_models import is_model, is_simple_model, model_types
 from quorumkit._caching import per_type
+from quorumkit._read_only import PLAIN_CLASSES, plain_class
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
@@ -44,6 +47,18 @@ _LOST: Final = object()
 
 _BYTES_PER_VALUE: Final = 1024
 """This many bytes of a string take about as long to serialize as one small value."""
+
+_IS_KEPT_ENUM: Final[ContextVar[Callable[[type], bool] | None]] = ContextVar("enums", default=None)
+
+
+@contextmanager
+def keeping_enums(is_kept: Callable[[type], bool]) -> Iterator[None]:
+    """Within the block, a member of these enums differs from its plain string or number."""
+    token = _IS_KEPT_ENUM.set(is_kept)
+    try:
+        yield
+    finally:
+        _IS_KEPT_ENUM.reset(token)
 
 
 @per_type
@@ -143,7 +158,7 @@ def differ(values: list[Any], copies: list[Any], depth_max: int) -> bool:
 def are_only_parts(kind: type, values: list[Any]) -> bool:
     """Return whether `columns_of` covers all the data in these values of one class."""
     if (names := field_names(kind)) is None or (is_model(kind) and not is_simple_model(kind)):
-        return kind in (list, tuple, dict)
+        return PLAIN_CLASSES.get(kind, kind) in (list, tuple, dict)
     attributes = chain.from_iterable(map(vars, values)) if hasattr(values[0], "__dict__") else ()
     return all(_is_derived(kind, name) for name in set(attributes).difference(names))
 
@@ -186,10 +201,15 @@ def _changed(value: object, copy: object) -> str:
 def _stands_for(value: object, copy: object) -> bool:
     """Return whether a copy may have another class, like the plain text for a `StrEnum`."""
     kind = type(copy)
+    if plain_class(value) is plain_class(copy):
+        return True
     if kind is MappingProxyType:  # a field's converter may make a `Mapping` read-only
-        return type(value) is dict or isinstance(value, defaultdict)
+        return plain_class(value) is dict or isinstance(value, defaultdict)
     if kind in SCALARS and isinstance(value, kind):
-        return isinstance(value, Enum) or value.__reduce_ex__(4)[0] is kind
+        if isinstance(value, Enum):
+            is_kept = _IS_KEPT_ENUM.get()
+            return is_kept is None or not is_kept(type(value))
+        return value.__reduce_ex__(4)[0] is kind
     return type(value) is defaultdict and isinstance(copy, defaultdict)
 
 

@@ -29,14 +29,17 @@ from quorum._objects.conversion import Form
 from quorum._objects.hooks import Hooks
 from quorum._objects.interruptible import Interruptible, dumps
 from quorum._objects.mismatches import TolerantForm
-from quorum._objects.object_graph import DEPTH_MAX, differ, difference, field_names
+from quorum._objects.object_graph import DEPTH_MAX, differ, difference, field_names, keeping_enums
 from quorum._objects.pydantic_models import is_model, model_types, values_only
 from quorum._objects.records import filled
 from quorum._objects.schema import Schema
 from quorum._objects.shared_objects import Place, may_have_shared, name_of, share, shared_places
+from quorum._objects.table import loading_tables, seal_tables
+from quorum._objects.table_fields import tables_in
+from quorum._objects.table_rows import read_only_places, seal_places
 from quorum._objects.translation import Untranslatable
 from quorum.errors import ConfigError, MachineTooOld
-from quorumkit._behaviours import OLDEST_LIBRARY_VERSION
+from quorumkit._behaviours import CHECKED_ROWS, OLDEST_LIBRARY_VERSION, STORED_ENUMS
 
 _CBOR_DEPTH_MAX: Final = 4 * DEPTH_MAX
 """The deepest CBOR in a snapshot: a column of the deepest value, inside further columns."""
@@ -107,7 +110,8 @@ class ObjectSnapshots:
         self._name = type(state).__name__
         self._fields: dict[str, Any] = {}
         self._exact = _Encoding(_STATE_KEY, annotation, Form)
-        self._tolerant = _Encoding(_TOLERANT_KEY, annotation, TolerantForm(annotation).hooks_of)
+        self._tolerant_form = TolerantForm(annotation)
+        self._tolerant = _Encoding(_TOLERANT_KEY, annotation, self._tolerant_form.hooks_of)
         variables = getattr(type(state), "__parameters__", ())
         held = dict(zip(variables, get_args(annotation), strict=False))
         place = ""
@@ -117,7 +121,7 @@ class ObjectSnapshots:
                 self._fields[name] = filled(hint, held)
                 Form(self._fields[name])
             place = ""
-            self._form = self._exact.form
+            self._form, self._has_tables = self._exact.form, bool(tables_in(annotation))
             self.schemas = {STATE: Schema.of_type(annotation), **commands}
             """The schemas of this release: that of the state, and those of the commands."""
             self.take(state, None)
@@ -236,7 +240,7 @@ class ObjectSnapshots:
         return self._encode(column_of(plain), schema, shared, fits_schema=False, key=key)
 
     def _decode(self, data: bytes) -> tuple[Any, ActiveSchema | None]:
-        with Interruptible(data) as source:
+        with Interruptible(data) as source, loading_tables():
             found, schema = cbor2.load(source, max_depth=_CBOR_DEPTH_MAX), None
             if _SCHEMA_KEY in found:
                 written = schema = ActiveSchema(found[_SCHEMA_KEY], self.schemas)
@@ -247,18 +251,28 @@ class ObjectSnapshots:
                 state = encoding.columns.unpack(found[encoding.key])
             else:
                 state = encoding.form.typed(written.read(STATE, plain_of(found[encoding.key])))
-            if source.tell() < len(data):
-                share(state, cbor2.load(source))
+            places = cbor2.load(source) if source.tell() < len(data) else []
+        share(state, places)
+        if self._has_tables:
+            seal_tables(state)
+            seal_places(state, (group[0] for group in places if len(group) == 1))
         return state, schema
 
     def take(self, state: object, schema: ActiveSchema | None) -> bytes:
         """Return a snapshot that restores exactly this object, or raise `ValueError`."""
-        arguments = state, schema, _shared_in(state), self._exact
+        arguments = state, schema, self._shared_in(state), self._exact
         return self._in_columns(*arguments) or self._in_row(*arguments, strict=False)
 
     def take_as_it_is(self, state: object, schema: ActiveSchema | None, *, strict: bool) -> bytes:
         """Like `take`, but keep the values that do not match their annotations."""
-        shared = _shared_in(state)
+        if STORED_ENUMS.is_active():
+            # A few places, such as a `NamedTuple`, have no room for a label. Then store the values.
+            with suppress(ValueError), keeping_enums(self._tolerant_form.can_name):
+                return self._take_as_it_is(state, schema, strict=strict)
+        return self._take_as_it_is(state, schema, strict=strict)
+
+    def _take_as_it_is(self, state: object, schema: ActiveSchema | None, *, strict: bool) -> bytes:
+        shared = self._shared_in(state)
         for encoding in (self._exact, self._tolerant):
             if data := self._in_columns(state, schema, shared, encoding):
                 return data
@@ -314,9 +328,12 @@ class ObjectSnapshots:
                 return f"its field `{name}`"
         return "it"
 
-
-def _shared_in(state: object) -> list[list[Place]]:
-    return shared_places(state) if may_have_shared(state) else []
+    def _shared_in(self, state: object) -> list[list[Place]]:
+        """Return the places of each shared object. A read-only container is a group of its own."""
+        shared = shared_places(state) if may_have_shared(state) else []
+        if self._has_tables and CHECKED_ROWS.is_active():
+            shared += ([place] for place in read_only_places(state))
+        return shared
 
 
 def _in_schema(state: object, schema: ActiveSchema, encoding: _Encoding) -> Column:
@@ -345,6 +362,7 @@ def _compare(state: object, copy: object, shared: list[list[Place]]) -> None:
     """Raise `ValueError` unless the copy has the same values, and the same shared objects."""
     if differ([state], [copy], DEPTH_MAX) and (found := difference(state, copy, DEPTH_MAX)):
         raise ValueError(f"its field `{found[0][1:]:.80}` {found[1]}")
+    shared = [group for group in shared if len(group) > 1]
     if shared and (kept := shared_places(copy)) != shared:
         one, other, *_ = next(each for each in shared + kept if (each in kept) != (each in shared))
         raise ValueError(

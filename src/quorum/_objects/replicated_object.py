@@ -88,14 +88,16 @@ from quorum._objects.guarded import (
     split_credential,
     with_credential,
 )
-from quorum._objects.listeners import Listener
+from quorum._objects.listeners import Listener, returns_table
 from quorum._objects.migrations import migrations_of
 from quorum._objects.object_graph import field_names, has_more_values, records_in
 from quorum._objects.object_snapshot import Header, ObjectSnapshots, field_types, split_header
 from quorum._objects.other_releases import OtherReleases
 from quorum._objects.records import types_in
-from quorum._objects.running import IN_QUERY, NOW, Moment, Running, context_of
-from quorum._objects.table import check_rows, outside_tables
+from quorum._objects.running import IN_QUERY, Moment, Running, context_of
+from quorum._objects.table import outside_tables, seal_tables, sort_tables
+from quorum._objects.table_fields import ROOT, tables_in
+from quorum._objects.table_rows import check_rows
 from quorum._objects.topics import APPLICATION, EVERYTHING, Topic
 from quorum._objects.transactions import in_transaction
 from quorum._objects.translation import Untranslatable
@@ -215,6 +217,9 @@ class Replicated(StateMachine, Generic[S]):
             schemas[result_key(name)] = command.result_schema
         self._snapshots = ObjectSnapshots(state, self.state_type, schemas)
         check_rows(self.state_type)
+        self._table_results = {
+            name for name, found in self._commands.items() if returns_table(found.command.method)
+        }
         self.is_guarded = _is_guarded(state)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
@@ -292,9 +297,11 @@ class Replicated(StateMachine, Generic[S]):
     def look(self, question: Callable[[S], R]) -> R:
         """Call a function that reads the object."""
         token, attached = IN_QUERY.set(True), ATTACHMENT.set(self.attachment)
+        root = ROOT.set((self.state, self.state_type))
         try:
             return question(self.state)
         finally:
+            ROOT.reset(root)
             ATTACHMENT.reset(attached)
             IN_QUERY.reset(token)
 
@@ -302,7 +309,7 @@ class Replicated(StateMachine, Generic[S]):
         """Raise `Denied` unless the guarded object, as it is now, allows this call."""
         found = self._commands[write.command.name_at(write.path)]
         arguments = write.command.bind(write.args, write.kwargs)
-        call = self._call_of(found, write.caller, arguments, NOW, host)
+        call = self._call_of(found, write.caller, arguments, Moment(), host)
         self.look(lambda _state: check_call(call))
 
     def allow_while_open(self, write: Write, host: str = "") -> Write | None:
@@ -466,20 +473,20 @@ class Replicated(StateMachine, Generic[S]):
         # A state that does not fit the recorded schema is refused only while an upgrade to a higher
         # version is pending. Without one, no snapshot might ever succeed again.
         data = self._snapshots.take_as_it_is(
-            self.state, self.schema, strict=self.version > self.active
+            self._sorted_state(), self.schema, strict=self.version > self.active
         )
         return Header(self.library_version, self.number).encode() + data
 
     @_at_library_version
     def state_digest(self) -> bytes:
         """Encode the fields of the active schema, which all releases write alike."""
-        return self._snapshots.digest(self.state, self.schema)
+        return self._snapshots.digest(self._sorted_state(), self.schema)
 
     @_at_library_version
     def digest_with_trial(self) -> bytes:
         """Return a byte that is 1 if `snapshot` would succeed, and then the `state_digest`."""
         strict = self.version > self.active
-        return self._snapshots.digest_with_trial(self.state, self.schema, strict=strict)
+        return self._snapshots.digest_with_trial(self._sorted_state(), self.schema, strict=strict)
 
     @property
     def digest_format(self) -> bytes:
@@ -526,6 +533,14 @@ class Replicated(StateMachine, Generic[S]):
         return partial(self._install, state, schema, header)
 
     # Helpers.
+
+    def _sorted_state(self) -> S:
+        """Return the object, with its tables in the order in which all servers encode them."""
+        if tables_in(self.state_type):
+            # The older release hashes a dict in insertion order, so its successor must keep that.
+            paths = () if self.schema is None else self.schema.former_dicts
+            sort_tables(self.state, but=[part_of(self.state, path) for path in paths])
+        return self.state
 
     def _call_of(
         self, found: _Found, caller: str, arguments: Mapping[str, Any], at: Moment, host: str = ""
@@ -590,6 +605,8 @@ class Replicated(StateMachine, Generic[S]):
         self, name: str, command: CommandMethod, result: Any
     ) -> bytes | WithoutResult:
         """Encode a result in the active schema if possible, since sessions store it."""
+        if name in self._table_results:
+            sort_tables(result)
         try:
             # A replay must give the results of 0.5, which labelled none before the numbering.
             data = command.encode_answer(result) if self.number else command.encode_result(result)
@@ -652,6 +669,8 @@ class Replicated(StateMachine, Generic[S]):
         if name == NEW_LIBRARY_VERSION:
             _check_library_version(plain["version"])
             self.library_version = max(self.library_version, plain["version"])
+            run_at_library_version(self.library_version, seal_tables, self.state)
+            self._changed.add(EVERYTHING)
         if name in (NUMBERING, NEW_LIBRARY_VERSION):
             self.number = max(self.number, index)
             return b""
@@ -680,7 +699,8 @@ class Replicated(StateMachine, Generic[S]):
             call = self._call_of(found, admitted(self.state, caller), arguments, at)
             method = partial(run_as, call, method)
         # The command is a transaction by itself, but a decorator around it may raise, too.
-        return in_transaction(method, **arguments)
+        ROOT.set((self.state, self.state_type))  # the context ends with this command
+        return in_transaction(self.state, method, **arguments)
 
 
 def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import attrs
 
@@ -27,7 +27,8 @@ class Moment:
 
         def acquire(self, owner: str, at: Moment = NOW) -> int: ...
 
-    The default satisfies type checkers, and tests that call the method themselves.
+    The default satisfies type checkers, and tests that call the method themselves. A query gets no
+    moment.
     """
 
     index: Index = 0
@@ -39,9 +40,25 @@ class Moment:
     version: int = 1
     """The version that the cluster uses, which is that of the last `@migration` that has run."""
 
+    if not TYPE_CHECKING:  # type checkers would accept any attribute
 
-NOW: Final = Moment()
-"""The default value for `Moment` parameters."""
+        def __getattr__(self, name: str) -> Any:
+            """Supply the fields of `NOW`, which are unset so that no query takes them for real."""
+            if name not in _ZERO_MOMENT:
+                raise AttributeError(f"'Moment' object has no attribute {name!r}")
+            if IN_QUERY.get():
+                raise TypeError(
+                    "a query has no `Moment`, because cluster time advances only with commands: "
+                    "mark the method with `@command` and call it with `do`, or let the caller pass "
+                    "the time as an ordinary argument"
+                )
+            return _ZERO_MOMENT[name]
+
+
+_ZERO_MOMENT: Final = attrs.asdict(Moment())
+
+NOW: Final = object.__new__(Moment)
+"""The default value for `Moment` parameters. In a query, reading its fields raises TypeError."""
 
 
 class Running(NamedTuple):

@@ -7,7 +7,7 @@ decoding all of them get the copy at the first one. An object that contains itse
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Any, Final, TypeAlias
@@ -17,6 +17,7 @@ from quorum._objects.former_fields import former_fields_of
 from quorum._objects.object_graph import SCALARS, blocks, columns_of, field_names
 from quorum._objects.records import is_frozen
 from quorumkit._caching import per_type
+from quorumkit._read_only import PLAIN_CLASSES
 
 Place: TypeAlias = Sequence[str | int]
 """The steps from a root to a value: names of fields, keys that are text, or else positions."""
@@ -44,7 +45,7 @@ def shared_places(root: object) -> list[list[Place]]:
                     )
                 shared.setdefault(id(value), [first]).append(place)
                 continue
-        for step, part in _parts(value):
+        for step, part in steps_in(value):
             if part.__class__ not in SCALARS:
                 waiting.append((part, (*place, step)))
     return list(shared.values())
@@ -84,6 +85,14 @@ def share(root: object, shared: Iterable[Sequence[Place]]) -> None:
             walker.put(root, place, found[0][1])
 
 
+def replace_at(root: object, places: Iterable[Place], function: Callable[[Any], object]) -> None:
+    """Replace the value at each place that exists by the function's result."""
+    walker = _Walker()
+    for place in places:
+        with suppress(LookupError, AttributeError):
+            walker.put(root, place, function(walker.get(root, place)))
+
+
 def name_of(root: object, place: Place) -> str:
     """Return a place as Python would write it, like `jobs['sweep'].steps[0]`."""
     walker, name = _Walker(), ""
@@ -101,11 +110,12 @@ def has_identity(kind: Any) -> bool:
     if kind in CUSTOM_TYPES:
         return kind.__hash__ in (None, object.__hash__)
     if field_names(kind) is None:
-        return issubclass(kind, _CONTAINERS)
+        return issubclass(kind, _CONTAINERS) and kind not in PLAIN_CLASSES
     return not is_frozen(kind) or kind.__eq__ is object.__eq__
 
 
-def _parts(value: Any) -> Iterable[tuple[str | int, Any]]:
+def steps_in(value: Any) -> Iterable[tuple[str | int, Any]]:
+    """Return each part of a value, with the step that leads to it in a `Place`."""
     if (names := field_names(value.__class__)) is not None:
         return [(name, getattr(value, name, None)) for name in names]
     if isinstance(value, dict):

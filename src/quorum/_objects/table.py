@@ -1,46 +1,76 @@
 """`Table`, the battery for many records. It is in this folder because servers treat it specially.
 
-Only the rows are state. An index is derived from them at its first use, in each process, so a
-release can add one without a migration. Servers thus have different indexes at any time, and no
-result may depend on that: rows are returned in the order of their keys, and no write fails because
-of an index.
+Only the rows are state. They are in a plain dict, which `sort_tables` puts into key order before it
+is encoded. The modules named `table_*` have the order, the indexes and the rules for rows.
 """
+
+# ruff: noqa: SLF001 - the views and the functions of this module are a part of `Table`
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Hashable, Iterator, MutableMapping, MutableSequence, MutableSet
+from collections.abc import (
+    Callable,
+    Hashable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    ValuesView,
+)
+from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import Enum
-from functools import cached_property, partial
-from threading import Lock
-from typing import Any, Final, Generic, TypeVar, final, get_args, get_origin
+from functools import partial
+from operator import is_, itemgetter
+from typing import Any, Final, Generic, TypeVar, final, overload
 
 from attrs import define, field
 
 from quorum._objects.commands import command
 from quorum._objects.object_graph import field_names
-from quorum._objects.records import is_frozen, types_in
-from quorum._objects.topics import EVERYTHING, announce, note_change, note_read
+from quorum._objects.running import RUNNING
+from quorum._objects.table_fields import TableBase, check_attribute, field_of, tables_of
+from quorum._objects.table_indexes import Indexes, StableIterator, values_of
+from quorum._objects.table_order import (
+    LOWEST,
+    After,
+    BadValue,
+    Entries,
+    entry_of,
+    key_of,
+    keys_of,
+    position,
+    sort_key,
+)
+from quorum._objects.table_rows import checked_key, checked_row, sealed_rows, without_caches
+from quorum._objects.topics import note_changes, note_read
 from quorum._objects.transactions import on_failure
-from quorum.errors import ConfigError
+from quorumkit._behaviours import CHECKED_ROWS, MAPPING_TABLES, SORTED_TABLES
+from quorumkit._caching import cached_property
 
 K = TypeVar("K", bound=Any)  # any type that can be sorted
 V = TypeVar("V")
-
-_ALL: Final = ""
-"""The name of the index that lists all rows, under the value None."""
+T = TypeVar("T")
+Cursor = TypeVar("Cursor")
 
 PREFIX_CHARS_MAX: Final = 128
 """Watches tell prefixes apart by so many characters. Each write pays for each length in use."""
 
+_NO_VALUE: Final[Any] = object()
+
+_IS_LOADING: Final = ContextVar("is_loading", default=False)
+
 
 @final
-@define(slots=False)
-class Table(Generic[K, V]):
-    """Immutable rows by key, as in `Table[int, Order]`, which are also found by their attributes.
+@define(slots=False, eq=False, repr=False)
+class Table(TableBase, Mapping[K, V], Generic[K, V]):
+    """A mapping in key order, as in `Table[int, Order]`, whose rows are also found by attributes.
 
-    Keys are of a type that can be sorted, such as text, numbers or tuples of them. Rows are frozen
-    records or other immutable values, except None. To change a row, `put` a new one.
+    Keys are of a type that can be sorted, such as strings, numbers or tuples of them. Rows are
+    frozen records or other immutable values, except None. The lists, dicts and sets in a stored row
+    are read-only. To change a row, `put` a new one. A loop over a table sees the rows that it had
+    when the loop began.
 
     If a command raises an exception, all that it has written to tables is undone. A watch does not
     run again for changes of rows that it has not asked for.
@@ -48,10 +78,25 @@ class Table(Generic[K, V]):
 
     _rows: dict[K, V] = field(factory=dict)
 
+    def __attrs_post_init__(self) -> None:
+        if self._rows and CHECKED_ROWS.is_active() and not _IS_LOADING.get():
+            given, self._rows = self._rows, {}
+            for key, row in given.items():
+                self._put(key, row)
+
+    # Writing.
+
     @command
     def put(self, key: K, row: V) -> None:
-        """Add a row, or replace the one with this key."""
-        old = self._write(key, row)
+        """Add a row, or replace the one with this key.
+
+        Raises:
+            TypeError: the key cannot be compared with the other keys, or a snapshot could not
+                restore the key or the row, or the row has a mutable object other than a list, a
+                dict or a set. The table is unchanged.
+
+        """
+        old = self._put(key, row) if CHECKED_ROWS.is_active() else self._write(key, row)
         on_failure(partial(self._write, key, old))
 
     @command
@@ -59,22 +104,34 @@ class Table(Generic[K, V]):
         """Remove a row and return it; None if there is none with this key."""
         old = self._write(key, None)
         on_failure(partial(self._write, key, old))
-        return old
+        return without_caches(old)
 
-    def get(self, key: K) -> V | None:
-        """Return the row with this key, or None."""
+    @command
+    def clear(self) -> None:
+        """Remove all rows."""
+        if self._rows:
+            on_failure(partial(self._replace_all, self._rows))
+            self._replace_all({})
+
+    # Reading.
+
+    def get(self, key: K, default: V | None = None) -> V | None:  # type: ignore[override]
+        """Return the row with this key, or else the default."""
         note_read(self, "key", key)
-        return self._rows.get(key)
+        row = self._rows.get(key)
+        return default if row is None else without_caches(row)
 
     def where(self, attribute: str, value: Any, limit: int | None = None) -> dict[K, V]:
         """Return the rows in which a field or a property has this value, sorted by their keys.
 
         If the attribute is a set, the row is found by each of its members. The first call for an
         attribute reads all rows to build an index, and later ones read only their results.
-        With a `limit`, at most so many rows are returned.
+        With a `limit`, at most that many rows are returned. See `select` for pages and counts.
         """
-        note_read(self, "where", attribute, value)
-        return {key: self._rows[key] for key in self._index(attribute).get(value, [])[:limit]}
+        entries = self._entries_with(attribute, value)
+        with self._indexes.reading:
+            found = entries[:limit]
+        return self._rows_at(found)
 
     def distinct(self, attribute: str) -> list[Any]:
         """Return the sorted values, except None, for which `where` finds any row."""
@@ -82,8 +139,8 @@ class Table(Generic[K, V]):
         # Equal values can differ, like 9.9 and 9.90. Which of them an index holds depends on when
         # this process has built it, so take each value from its first row.
         values = [
-            next(own for own in _values_of(self._rows[keys[0]], attribute) if own == value)
-            for value, keys in self._index(attribute).items()
+            next(own for own in values_of(self._rows[key_of(keys[0])], attribute) if own == value)
+            for value, keys in self._index(self._indexes.values, attribute).items()
             if value is not None and value == value  # noqa: PLR0124 - NaN equals nothing
         ]
         return sorted(values, key=_sortable)
@@ -92,126 +149,319 @@ class Table(Generic[K, V]):
         self, start: K | None = None, stop: K | None = None, limit: int | None = None
     ) -> dict[K, V]:
         """Return the first `limit` rows with `start <= key < stop`, sorted. None is no bound."""
-        note_read(self, "rows")
-        keys = self._index(_ALL).get(None, [])
-        low = 0 if start is None else bisect_left(keys, start)
-        high = len(keys) if stop is None else bisect_left(keys, stop)
-        return {keys[at]: self._rows[keys[at]] for at in range(low, high)[:limit]}
+        return self.select(start=start, stop=stop).page(limit)
 
     def starting_with(self, prefix: str) -> dict[K, V]:
-        """Return the rows whose keys, which are text, begin with a prefix, sorted.
+        """Return the rows whose keys, which are strings, begin with a prefix, sorted.
 
         Unlike with `scan`, a watch does not run again for changes of other rows.
         """
-        watched = prefix[:PREFIX_CHARS_MAX]
-        note_read(self, "prefix", watched)
-        with self._indexes.lock:
-            self._indexes.prefix_lengths.add(len(watched))
-        keys = self._index(_ALL).get(None, [])
-        low = bisect_left(keys, prefix)
-        high = bisect_left(keys, True, lo=low, key=lambda key: not key.startswith(prefix))
-        return {key: self._rows[key] for key in keys[low:high]}
+        return self.select(prefix=prefix).page()
+
+    @overload
+    def select(
+        self, *, prefix: Any = None, start: K | None = None, stop: K | None = None
+    ) -> Selection[K, V, K]: ...
+    @overload
+    def select(self, attribute: str, value: Any) -> Selection[K, V, K]: ...
+    @overload
+    def select(
+        self, attribute: str, *, prefix: Any = None, start: Any = None, stop: Any = None
+    ) -> Selection[K, V, tuple[Any, K]]: ...
+    def select(
+        self,
+        attribute: str | None = None,
+        value: Any = _NO_VALUE,
+        *,
+        prefix: Any = None,
+        start: Any = None,
+        stop: Any = None,
+    ) -> Selection[K, V, Any]:
+        """Select rows, in order to count them with `len` or to read them with `Selection.page`.
+
+            orders.select(start=100)                        # by key
+            orders.select("status", "open")                 # one value, in key order
+            orders.select("due", start=monday, stop=friday)  # ordered by an attribute
+
+        Args:
+            attribute: a field or a property of the rows. Without it, the bounds apply to the key.
+            value: the value of the attribute, as for `where`. It excludes the bounds.
+            prefix: the beginning of a string, or the first items of a tuple.
+            start: the lowest value that is included.
+            stop: the lowest value that is excluded. Rows whose attribute is None come first, but
+                are within no bounds.
+
+        """
+        if value is not _NO_VALUE and (attribute is None or (prefix, start, stop) != (None,) * 3):
+            raise TypeError("select either one value of an attribute, or a range")
+        return Selection(self, attribute, value, (prefix, start, stop))
+
+    def keys(self) -> KeysView[K]:
+        """Return a view of the keys, in their order. Like that of a dict, it can be reversed."""
+        return _Keys(self)
+
+    def values(self) -> ValuesView[V]:
+        """Return a view of the rows, in key order."""
+        return _Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        """Return a view of the keys with their rows, in key order."""
+        return _Items(self)
 
     def __getitem__(self, key: K) -> V:
         note_read(self, "key", key)
-        return self._rows[key]
+        return without_caches(self._rows[key])
 
-    def __contains__(self, key: K) -> bool:
-        return self.get(key) is not None
+    def __contains__(self, key: K) -> bool:  # type: ignore[override]  # clients need the type
+        note_read(self, "key", key)
+        return key in self._rows
 
     def __iter__(self) -> Iterator[K]:
-        return iter(self.scan())
+        return self._iterate(iter, key_of)
+
+    def __reversed__(self) -> Iterator[K]:
+        if RUNNING.get() is not None and not MAPPING_TABLES.is_active():
+            rows: Any = self  # `reversed` took the table for a sequence
+            return map(rows.__getitem__, reversed(range(len(self))))
+        return self._iterate(reversed, key_of)
 
     def __len__(self) -> int:
         note_read(self, "length")
         return len(self._rows)
 
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Mapping if MAPPING_TABLES.is_active() else Table):
+            return NotImplemented
+        return self._all_rows() == (other._all_rows() if type(other) is Table else other)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return f"Table({self._in_stored_order()!r})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _unpickled, (self._in_stored_order(),)
+
+    def __copy__(self) -> Table[K, V]:
+        table = _unchecked(self._all_rows().copy())
+        table._indexes.copy_order(self._indexes)
+        return table
+
     def __deepcopy__(self, _memo: object) -> Table[K, V]:
-        note_read(self, "rows")
-        return Table(self._rows.copy())  # the rows themselves never change
+        return self.__copy__()  # the rows themselves never change
+
+    # Helpers.
 
     @cached_property
-    def _indexes(self) -> _Indexes:
+    def _indexes(self) -> Indexes:
         # If two threads get here at once, both must use the same object.
-        indexes: _Indexes = vars(self).setdefault("_indexes", _Indexes())
+        indexes: Indexes = vars(self).setdefault("_indexes", Indexes())
         return indexes
 
-    def _index(self, attribute: str) -> dict[Any, list[Any]]:
-        """Return the sorted keys for each value of an attribute."""
-        indexes = self._indexes
-        if (index := indexes.by_attribute.get(attribute)) is None:
-            with indexes.lock:
-                index = indexes.by_attribute[attribute] = _build_index(self._rows, attribute)
-        return index
+    def _index(self, build: Callable[[Mapping[K, V], str], T], attribute: str) -> T:
+        if not self._rows and MAPPING_TABLES.is_active():
+            check_attribute(self, attribute)
+        try:
+            return build(self._rows, attribute)
+        except Exception:
+            note_read(self, "rows")  # any write may repair the index
+            raise
 
-    def _write(self, key: K, new: V | None) -> V | None:
+    def _entries_with(self, attribute: str, value: Any) -> Entries:
+        note_read(self, "where", attribute, value)
+        return self._index(self._indexes.values, attribute).get(value) or []
+
+    def _sorted_keys(self, prefix: Any = None) -> Entries:
+        """Return all keys, for a reader that may depend only on those with a prefix."""
+        indexes = self._indexes
+        try:
+            keys = indexes.sorted_keys(self._rows)
+        except Exception:
+            note_read(self, "rows")  # any write may repair the order
+            raise
+        if prefix is None:
+            note_read(self, "rows")
+        else:
+            note_read(self, "prefix", watched := prefix[:PREFIX_CHARS_MAX])
+            with indexes.reading:
+                indexes.prefix_lengths.add(len(watched))
+        return keys
+
+    def _rows_at(self, entries: list[Any]) -> dict[K, V]:
+        rows = self._rows
+        if RUNNING.get() is None:
+            return {key: rows[key] for key in keys_of(entries)}
+        return {key: without_caches(rows[key]) for key in keys_of(entries)}
+
+    def _item_at(self, entry: Any) -> tuple[K, V]:
+        key = key_of(entry)
+        return key, without_caches(self._rows[key])
+
+    def _iterate(self, direction: Callable[[Any], Any], item: Callable[[Any], T]) -> Iterator[T]:
+        iterator = StableIterator(map(item, direction(self._sorted_keys())))
+        with self._indexes.reading:
+            self._indexes.iterators.add(iterator)
+        return iterator
+
+    def _all_rows(self) -> dict[K, V]:
+        note_read(self, "rows")
+        return self._rows
+
+    def _in_stored_order(self) -> dict[K, V]:
+        rows = self._all_rows()
+        keys = list(self._indexes.stored_order(rows))
+        return rows if all(map(is_, keys, rows)) else {key: rows[key] for key in keys}
+
+    def _put(self, key: K, row: V) -> V | None:
+        """Check and write a row, and return the old one."""
+        try:
+            if key not in self._rows:
+                key = checked_key(self, key)
+            return self._write(key, checked_row(self, row), key_must_fit=True)
+        except BadValue as error:
+            name = field_of(self)[0]
+            table = f"`{name}`" if name else "the table"
+            raise TypeError(f"cannot put this row into {table}: {error}") from None
+
+    def _write(self, key: K, new: V | None, *, key_must_fit: bool = False) -> V | None:
         """Replace a row, and return the old one. None stands for no row."""
-        old = self._rows.get(key)
+        old, indexes = self._rows.get(key), self._indexes
         if new is old:
             return old
-        with self._indexes.lock:
+        changed: list[tuple[Hashable, ...]] = [("key", key), ("rows",)]
+        with indexes.building, indexes.reading:
+            if indexes.iterators:
+                indexes.detach_iterators()
             if new is None:
+                indexes.remove_key(key)
                 del self._rows[key]
             else:
+                if old is None:
+                    indexes.add_key(self._rows, key, must_fit=key_must_fit)
                 self._rows[key] = new
-            try:
-                for attribute in self._indexes.by_attribute:
-                    self._update_index(attribute, key, old, new)
-                for length in self._indexes.prefix_lengths:
-                    note_change(self, "prefix", key[:length])
-            except Exception:  # noqa: BLE001 - the index's next user gets it, on all servers alike
-                self._indexes.by_attribute.clear()
-                announce(EVERYTHING)
-        note_change(self, "key", key)
-        note_change(self, "rows")
+            indexes.update(key, old, new, changed)
         if old is None or new is None:
-            note_change(self, "length")
+            changed.append(("length",))
+        note_changes(self, changed)
         return old
 
-    def _update_index(self, attribute: str, key: Any, old: V | None, new: V | None) -> None:
-        index = self._indexes.by_attribute[attribute]
-        before, after = _values_of(old, attribute), _values_of(new, attribute)
-        for value in before - after:
-            keys = index[value]
-            del keys[bisect_left(keys, key)]
-            if not keys:
-                del index[value]
-                note_change(self, "distinct", attribute)
-        for value in after - before:
-            if value not in index:
-                note_change(self, "distinct", attribute)
-            insort(index.setdefault(value, []), key)
-        for value in before | after:
-            note_change(self, "where", attribute, value)
+    def _replace_all(self, rows: dict[K, V]) -> None:
+        with self._indexes.building, self._indexes.reading:
+            self._indexes.detach_iterators()
+            self._indexes.clear()
+            self._rows = rows
 
 
-@define
-class _Indexes:
-    """The indexes that one table has in this process."""
+@final
+class Selection(Generic[K, V, Cursor]):
+    """The rows that `Table.select` has selected. `len` counts them without reading them.
 
-    by_attribute: dict[str, dict[Any, list[Any]]] = field(factory=dict)
-    prefix_lengths: set[int] = field(factory=set)
-    """The lengths of the prefixes for which `starting_with` has been asked."""
-    lock: Lock = field(factory=Lock)
-    """Commands go on when a slow query is cancelled, but its thread may still build an index."""
+    It is a view of the table, and cannot be sent to a client: let a query return a `page`.
+    """
+
+    __slots__ = ("_attribute", "_prefix", "_start", "_stop", "_table", "_value")
+
+    def __init__(
+        self, table: Table[K, V], attribute: str | None, value: Any, bounds: tuple[Any, Any, Any]
+    ) -> None:
+        self._table, self._attribute, self._value = table, attribute, value
+        self._prefix, self._start, self._stop = bounds
+
+    def page(
+        self, limit: int | None = None, *, after: Cursor | None = None, reverse: bool = False
+    ) -> dict[K, V]:
+        """Return the first rows, in order.
+
+        Args:
+            limit: the maximum number of rows. None returns all.
+            after: the last row of the previous page, which may have been removed since. That is its
+                key, or `(value, key)` if the rows are ordered by an attribute.
+            reverse: begin with the last row, and go backwards.
+
+        """
+        entries = self._entries()
+        with self._table._indexes.reading:
+            low, high = self._span(entries)
+            if after is not None and reverse:
+                high = min(high, position(entries, self._entry_at(after)))
+            elif after is not None:
+                low = max(low, position(entries, self._entry_at(after), inclusive=True))
+            size = len(range(low, high)[:limit])
+            found = entries[high - size : high][::-1] if reverse else entries[low : low + size]
+        return self._table._rows_at([key for _, key in found] if self._has_pairs else found)
+
+    def __len__(self) -> int:
+        entries = self._entries()
+        with self._table._indexes.reading:
+            return len(range(*self._span(entries)))
+
+    @property
+    def _has_pairs(self) -> bool:
+        return self._attribute is not None and self._value is _NO_VALUE
+
+    def _entries(self) -> Entries:
+        table = self._table
+        if self._attribute is None:
+            return table._sorted_keys(self._prefix)
+        if not self._has_pairs:
+            return table._entries_with(self._attribute, self._value)
+        note_read(table, "rows")
+        return table._index(table._indexes.pairs, self._attribute)
+
+    def _span(self, entries: Entries) -> tuple[int, int]:
+        """Return the position of the first selected entry, and the position after the last."""
+        low, high = 0, len(entries)
+        if self._start is not None:
+            low = position(entries, self._bound(self._start))
+        elif self._stop is not None and self._has_pairs:
+            low = position(entries, After((LOWEST,)))
+        if self._stop is not None:
+            high = position(entries, self._bound(self._stop))
+        if self._prefix is not None:
+            low = max(low, position(entries, self._bound(self._prefix)))
+            high = min(high, position(entries, self._bound(After(sort_key(self._prefix)))))
+        return low, high
+
+    def _bound(self, value: Any) -> Any:
+        return (sort_key(value),) if self._has_pairs else entry_of(value)
+
+    def _entry_at(self, cursor: Any) -> Any:
+        if not self._has_pairs:
+            return entry_of(cursor)
+        match cursor:
+            case [value, key]:
+                return sort_key(value), entry_of(key)
+        raise TypeError(f"`after` must be the pair of the last row's `{self._attribute}` and its key")
 
 
-def _build_index(rows: dict[Any, Any], attribute: str) -> dict[Any, list[Any]]:
-    index: dict[Any, list[Any]] = {}
-    for key, row in rows.items():
-        for value in _values_of(row, attribute):
-            index.setdefault(value, []).append(key)
-    for keys in index.values():
-        keys.sort()
-    return index
+class _Keys(KeysView[K]):
+    _mapping: Table[K, Any]
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._mapping)
+
+    def __reversed__(self) -> Iterator[K]:
+        return self._mapping._iterate(reversed, key_of)
 
 
-def _values_of(row: object, attribute: str) -> set[Hashable] | frozenset[Hashable]:
-    """Return the values under which the index of an attribute lists a row."""
-    if row is None:
-        return set()
-    value = None if attribute == _ALL else getattr(row, attribute)
-    return value if isinstance(value, (set, frozenset)) else {value}
+class _Items(ItemsView[K, V]):
+    _mapping: Table[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping._iterate(iter, self._mapping._item_at)
+
+    def __reversed__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping._iterate(reversed, self._mapping._item_at)
+
+
+class _Values(ValuesView[V]):
+    _mapping: Table[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return map(itemgetter(1), _Items(self._mapping))
+
+    def __reversed__(self) -> Iterator[V]:
+        return map(itemgetter(1), reversed(_Items(self._mapping)))
 
 
 def _sortable(value: Any) -> tuple[Any, ...]:
@@ -223,6 +473,45 @@ def _sortable(value: Any) -> tuple[Any, ...]:
     return () if value is None else (value,)
 
 
+def _unchecked(rows: dict[K, V]) -> Table[K, V]:
+    table: Table[K, V] = Table()
+    table._rows = rows
+    return table
+
+
+def _unpickled(rows: dict[K, V]) -> Table[K, V]:
+    seal_tables(table := _unchecked(rows))
+    return table
+
+
+# What a server does with all tables of its object.
+
+
+@contextmanager
+def loading_tables() -> Iterator[None]:
+    """Within the block, new tables accept any rows, because stored data must always load."""
+    token = _IS_LOADING.set(True)
+    try:
+        yield
+    finally:
+        _IS_LOADING.reset(token)
+
+
+def seal_tables(root: object) -> None:
+    """Make the rows read-only that were loaded, or were written at an earlier library version."""
+    for table in tables_of(root) if CHECKED_ROWS.is_active() else ():
+        table._replace_all(sealed_rows(table._rows))
+
+
+def sort_tables(root: object, *, but: Iterable[object] = ()) -> None:
+    """Put the rows of each table into key order, so that equal tables have equal encodings."""
+    if SORTED_TABLES.is_active():
+        skipped = {id(table) for part in but for table in tables_of(part)}
+        for table in tables_of(root):
+            if id(table) not in skipped:
+                table._rows = table._in_stored_order()
+
+
 def outside_tables(root: object) -> Iterator[Any]:
     """Yield an object and the values of its fields, theirs, and so on, but nothing in a table."""
     waiting, seen = [root], set()
@@ -231,27 +520,3 @@ def outside_tables(root: object) -> Iterator[Any]:
         if type(value) is not Table and id(value) not in seen:
             seen.add(id(value))
             waiting += (getattr(value, name, None) for name in field_names(value.__class__) or ())
-
-
-def tables_in(annotation: Any) -> list[Any]:
-    """Return the types of all tables that a value of this type can contain."""
-    return [kind for kind in types_in(annotation) if (get_origin(kind) or kind) is Table]
-
-
-def check_rows(annotation: Any) -> None:
-    """Raise `ConfigError` if a table in this type has rows that could be changed in place."""
-    for table in tables_in(annotation):
-        for kind in filter(_is_mutable, types_in(*get_args(table))):
-            raise ConfigError(
-                f"the rows of a table must be immutable, but {table} contains {kind}: use frozen "
-                f"classes, and `tuple`, `frozenset` or `Mapping` for their collections"
-            )
-
-
-def _is_mutable(annotation: Any) -> bool:
-    kind = get_origin(annotation) or annotation
-    if not isinstance(kind, type):
-        return False
-    if field_names(kind) is not None:
-        return not is_frozen(kind)
-    return issubclass(kind, (MutableSequence, MutableMapping, MutableSet))

@@ -6,9 +6,10 @@ report their topics here, and `quorum._objects.listeners` says when that is enou
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from itertools import repeat
 from typing import Any, Final, TypeAlias, TypeVar
 
 from quorum._objects.running import RUNNING
@@ -44,6 +45,13 @@ def note_read(battery: object, *piece: Hashable) -> None:
 def note_change(battery: object, *piece: Hashable) -> None:
     """Report that the running command changes a piece of a battery."""
     announce((id(battery), piece))
+
+
+def note_changes(battery: object, pieces: Iterable[tuple[Hashable, ...]]) -> None:
+    """Like `note_change` for each piece, but faster."""
+    running = RUNNING.get()
+    if running is not None and running.changed is not None:
+        running.changed.update(zip(repeat(id(battery)), pieces))
 
 
 def announce(topic: Topic) -> None:

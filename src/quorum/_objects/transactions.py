@@ -6,17 +6,25 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
+from quorum._objects.table_fields import table_fields
+from quorumkit._behaviours import RESTORED_TABLES
+
 R = TypeVar("R")
 
 _UNDO_LOG: Final[ContextVar[list[Callable[[], object]] | None]] = ContextVar("undo", default=None)
 
 
-def in_transaction(function: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
-    """Call a function. If it raises, undo its writes, but not those of an outer transaction."""
+def in_transaction(owner: object, function: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+    """Call a function. If it raises, undo its writes, but not those of an outer transaction.
+
+    The fields of `owner` and of its parts that hold tables get their former values back too.
+    """
     steps, token = _UNDO_LOG.get(), None
     if steps is None:
         token = _UNDO_LOG.set(steps := [])
     outer_steps = len(steps)
+    if (fields := table_fields(type(owner))) is not None and RESTORED_TABLES.is_active():
+        steps.append(fields.undo_for(owner))
     try:
         return function(*args, **kwargs)
     except Exception:

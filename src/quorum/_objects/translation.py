@@ -48,6 +48,9 @@ _UNKNOWN: Final = Node("any")
 _NO_FIELD: Final = Field((), None)
 
 
+_ROWS: Final = "_rows"
+"""The only field of a `Table`."""
+
 _ABSENT: Final = object()
 
 
@@ -118,12 +121,13 @@ class Difference(NamedTuple):
         "value",
         "type",
         "order",
+        "table",
     ]
     """A `field` is only in the source, and has a fixed default.
 
     A `renamed` or `dropped` field is declared with `@former_fields`. An `absent` field is only in
     the target. A `member` belongs to an enum or a union. `value` means that a member of an enum has
-    another value.
+    another value. A `table` is a dict in the other schema.
     """
     fields: tuple[Field, Field] | None = None
     """The field in the source and in the target, if its `default` differs."""
@@ -161,6 +165,10 @@ class Translator:
             return value
         if label_of(value) in (DEQUE, DEFAULTDICT):
             return self._labelled(value, source, target)
+        if value is not None and (rows := _dict_and_table(self._source, source, self._target, target)):
+            return {_ROWS: self._translate(value, source, rows)}
+        if value is not None and (rows := _dict_and_table(self._target, target, self._source, source)):
+            return self._translate(value[_ROWS], rows, target)
         ours = _match(self._source, source, value) or _UNKNOWN
         theirs = _match(self._target, target, value) or self._record_for(value, source, target)
         opaque = _opaque_kinds(self._source, source) if ours is _UNKNOWN else set()
@@ -325,6 +333,12 @@ class Translator:
     ) -> Iterator[Difference]:
         if any(self._target.nodes[each].kind == "any" for each in target):
             return
+        our_rows = _dict_and_table(self._target, target, self._source, source)
+        their_rows = _dict_and_table(self._source, source, self._target, target)
+        if our_rows or their_rows:
+            yield Difference(place, "table")
+            source = _with_rows(self._source, source, our_rows)
+            target = _with_rows(self._target, target, their_rows)
         pairs = [(each, self._counterpart(each, source, target)) for each in source]
         for one, other in pairs:
             if other is None:
@@ -413,6 +427,19 @@ def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
     if max(map(len, (theirs.root, *fields, *parts))) > UNION_MEMBERS_MAX:
         return plain
     return Translator(theirs, own).translate(plain)
+
+
+def _dict_and_table(one: Schema, mapping: Type, other: Schema, table: Type) -> Type:
+    """If the first type is a dict and the second one a `Table`, return the type of its rows."""
+    fields = other.only_node(table).fields
+    is_pair = fields.keys() == {_ROWS} and one.only_node(mapping).kind == "dict"
+    return fields[_ROWS].type if is_pair else ()
+
+
+def _with_rows(schema: Schema, members: Type, rows: Type) -> Type:
+    """Return a type in which `rows`, if any, take the place of their table."""
+    others = tuple(each for each in members if schema.nodes[each].kind != "record")
+    return rows + others if rows else members
 
 
 def _name_in(theirs: Node, ours: Node, name: str) -> str:

@@ -32,6 +32,7 @@ from quorum._machine.local_errors import raise_if_local
 from quorum._objects.hooks import Hooks
 from quorum._objects.object_graph import DEPTH_MAX, SCALARS, difference, field_names
 from quorum._objects.records import field_defaults, field_hints, is_typeddict, meaning_of
+from quorumkit._read_only import plain_class
 
 TAG_PREFIX: Final = "="
 """The beginning of a tag. No field has such a name."""
@@ -189,7 +190,7 @@ class _Union:
         )
 
     def plain(self, value: Any) -> Any:
-        member = self._by_class.get(type(value))
+        member = self._by_class.get(plain_class(value))
         if member is None:
             if self._is_own_scalar(value):
                 return value
@@ -234,7 +235,7 @@ class _Union:
 
     def _member_for(self, value: Any) -> Any:
         """Return the first member that keeps the value, preferably of exactly its class."""
-        exact = [each for each in self._others if _class_of(each) is type(value)]
+        exact = [each for each in self._others if _class_of(each) is plain_class(value)]
         return next((each for each in exact or self._others if self._keeps(each, value)), Any)
 
     def _keeps(self, member: Any, value: Any) -> bool:

@@ -2,6 +2,7 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from quorum._objects.table import Selection as Selection
 from quorum._objects.table import Table as Table
 from quorum.batteries._containers import Counter as Counter
 from quorum.batteries._containers import Dict as Dict

@@ -1,0 +1,228 @@
+"""The indexes of one table in this process. They are derived from its rows, and never stored.
+
+Servers build them at their first use, and thus have different ones at any time. No result may
+depend on that, and no write may fail because of an attribute's index.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from threading import Lock
+from typing import Any, Final, TypeVar
+from weakref import WeakSet
+
+from sortedcontainers import SortedList
+
+from quorum._machine.local_errors import raise_if_local
+from quorum._objects.table_order import Entries, entry_of, key_of, sort_key, unsortable_key
+from quorum._objects.topics import EVERYTHING, announce
+from quorumkit._behaviours import SORTED_TABLES
+
+T = TypeVar("T")
+
+LIST_ENTRIES_MAX: Final = 1000
+"""Up to this size, the keys for one value are in a plain list, which needs much less memory."""
+
+_NO_VALUES: Final[AbstractSet[Hashable]] = frozenset()
+
+
+class StableIterator(Iterator[T]):
+    """A lazy iterator that takes a copy of its remaining items just before its table changes."""
+
+    def __init__(self, items: Iterator[T]) -> None:
+        self._items = items
+
+    def __next__(self) -> T:
+        return next(self._items)
+
+    def detach(self) -> None:
+        """Stop reading the table."""
+        self._items = iter(list(self._items))
+
+
+class Indexes:
+    """The sorted keys of a table, and the indexes of its attributes."""
+
+    def __init__(self) -> None:
+        self.order: Entries | None = None
+        """All keys, sorted."""
+        self.by_value: dict[str, dict[Any, Entries]] = {}
+        """For each attribute that was searched by equality: the sorted keys for each value."""
+        self.by_range: dict[str, Entries] = {}
+        """For each attribute that was searched by range: sorted pairs of a value and a key."""
+        self.prefix_lengths: set[int] = set()
+        """The lengths of the key prefixes that queries have asked for."""
+        self.iterators: WeakSet[StableIterator[Any]] = WeakSet()
+        self._is_unsortable = False
+        """Remembers that sorting has failed, until a key is removed."""
+        # Commands go on when a slow query is cancelled, but its thread may still use an index. So a
+        # write takes both locks. Reads do not wait for each other's builds.
+        self.building, self.reading = Lock(), Lock()
+
+    def sorted_keys(self, rows: Mapping[Any, Any]) -> Entries:
+        """Return all keys; raise TypeError if some from an older release cannot be compared."""
+        if (order := self.order) is None:
+            with self.building:
+                order = self._sort(rows)
+        if order is None:
+            raise TypeError(
+                "this table has keys that cannot be compared with each other, which quorumkit 0.6 "
+                "accepted: remove the odd ones with `pop`. `quorum show` lists all keys"
+            )
+        return order
+
+    def values(self, rows: Mapping[Any, Any], attribute: str) -> dict[Any, Entries]:
+        """Return the sorted keys for each value of an attribute."""
+        if (index := self.by_value.get(attribute)) is None:
+            with self.building:
+                index = {}
+                for key in self.stored_order(rows):
+                    for value in values_of(rows[key], attribute):
+                        index.setdefault(value, []).append(entry_of(key))
+                for value, entries in index.items():
+                    entries.sort()
+                    if len(entries) > LIST_ENTRIES_MAX:
+                        index[value] = SortedList(entries)
+                self.by_value[attribute] = index
+        return index
+
+    def pairs(self, rows: Mapping[Any, Any], attribute: str) -> Entries:
+        """Return a sorted pair of the attribute's value and the key for each row."""
+        if (index := self.by_range.get(attribute)) is None:
+            with self.building:
+                keys = self.stored_order(rows)
+                index = SortedList(_pair(rows[key], attribute, entry_of(key)) for key in keys)
+                self.by_range[attribute] = index
+        return index
+
+    def stored_order(self, rows: Mapping[Any, Any]) -> Iterable[Any]:
+        """Return the keys in an order that all servers agree on, whatever keys they are.
+
+        It takes no lock, because a forked process may have inherited a locked one.
+        """
+        if not SORTED_TABLES.is_active():
+            return rows
+        if (order := self.order) is not None:
+            return map(key_of, order)
+        try:
+            return sorted(rows, key=sort_key)
+        except TypeError:
+            return sorted(rows, key=repr)
+
+    def copy_order(self, other: Indexes) -> None:
+        """Take the sorted keys of an equal table, since sorting them again blocks all threads."""
+        if (order := other.order) is not None and SORTED_TABLES.is_active():
+            self.order = order.copy()
+
+    # The remaining methods are for writers, who hold both locks.
+
+    def add_key(self, rows: Mapping[Any, Any], key: Any, *, must_fit: bool) -> None:
+        """Add a key that is not yet in the rows. If it `must_fit` and does not, raise `BadValue`.
+
+        Any key fits among keys that are already unsortable, so such a table works as in 0.6.
+        """
+        if (order := self._sort(rows) if must_fit else self.order) is None:
+            return
+        try:
+            order.add(entry_of(key))
+        except Exception as error:  # noqa: BLE001 - a key's class may raise anything
+            if must_fit:
+                raise_if_local(error)
+                raise unsortable_key() from None
+            self.clear()
+
+    def remove_key(self, key: Any) -> None:
+        """Remove a key from the order."""
+        self._is_unsortable = False
+        try:
+            if self.order is not None:
+                self.order.remove(entry_of(key))
+        except Exception:  # noqa: BLE001 - the next reader sorts again
+            self.clear()
+
+    def update(self, key: Any, old: Any, new: Any, changed: list[tuple[Hashable, ...]]) -> None:
+        """Replace a row in the indexes of attributes, and add the affected topics to `changed`."""
+        if self.prefix_lengths and isinstance(key, (str, bytes, tuple)):
+            changed += [("prefix", key[:length]) for length in self.prefix_lengths]
+        try:
+            for attribute, index in self.by_value.items():
+                before, after = values_of(old, attribute), values_of(new, attribute)
+                if before != after and _move(index, entry_of(key), before - after, after - before):
+                    changed.append(("distinct", attribute))
+                changed += [("where", attribute, value) for value in before | after]
+            for attribute, pairs in self.by_range.items():
+                if old is not None:
+                    pairs.remove(_pair(old, attribute, entry_of(key)))
+                if new is not None:
+                    pairs.add(_pair(new, attribute, entry_of(key)))
+        except Exception:  # noqa: BLE001 - the index's next user gets it, on all servers alike
+            self._drop_attributes()
+
+    def clear(self) -> None:
+        """Drop all indexes, so that their next users build them again."""
+        self.order, self._is_unsortable = None, False
+        self._drop_attributes()
+
+    def _drop_attributes(self) -> None:
+        self.by_value, self.by_range = {}, {}
+        announce(EVERYTHING)  # without an index, writes no longer report its topics
+
+    def detach_iterators(self) -> None:
+        """Let all open iterators finish with the present rows."""
+        while self.iterators:
+            with suppress(KeyError):  # the last one was garbage-collected just now
+                self.iterators.pop().detach()
+
+    def _sort(self, rows: Mapping[Any, Any]) -> Entries | None:
+        if self.order is None and not self._is_unsortable:
+            try:
+                self.order = SortedList(map(entry_of, rows))
+            except TypeError:
+                if not SORTED_TABLES.is_active():
+                    raise
+                self._is_unsortable = True
+        return self.order
+
+
+def values_of(row: object, attribute: str) -> AbstractSet[Hashable]:
+    """Return the values under which the index of an attribute lists a row."""
+    if row is None:
+        return _NO_VALUES
+    value = getattr(row, attribute)
+    return value if isinstance(value, (set, frozenset)) else {value}
+
+
+def _pair(row: object, attribute: str, entry: Any) -> tuple[Any, Any]:
+    value = getattr(row, attribute)
+    if isinstance(value, (set, frozenset)):
+        raise TypeError(f"rows have no order by `{attribute}`, which is a set: select one member")
+    return sort_key(value), entry
+
+
+def _move(index: dict[Any, Entries], entry: Any, old: Iterable[Any], new: Iterable[Any]) -> bool:
+    """List a key under other values. Return whether the set of distinct values has changed."""
+    has_changed = False
+    for value in old:
+        entries = index[value]
+        if len(entries) == 1:
+            del index[value]
+            has_changed = True
+        elif type(entries) is list:
+            del entries[bisect_left(entries, entry)]
+        else:
+            entries.remove(entry)
+    for value in new:
+        entries = index.get(value)
+        if entries is None:
+            index[value] = [entry]
+            has_changed = True
+        elif type(entries) is not list:
+            entries.add(entry)
+        else:
+            insort(entries, entry)
+            if len(entries) > LIST_ENTRIES_MAX:
+                index[value] = SortedList(entries)
+    return has_changed

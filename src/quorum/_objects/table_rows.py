@@ -1,0 +1,283 @@
+"""The rules for the rows of a table: a snapshot can store them, and nobody can edit them.
+
+A refusal is the result of a command, so it must be equal on all servers. Its text therefore names
+only fields and classes: the `repr` of a value may contain an address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, MutableMapping, MutableSequence, MutableSet
+from contextlib import suppress
+from copy import copy
+from functools import cache, cached_property
+from itertools import product
+from operator import is_
+from types import MappingProxyType
+from typing import Any, Final, Literal, TypeVar, get_args, get_origin
+
+import cbor2
+
+from quorum._machine.local_errors import raise_if_local
+from quorum._objects.columns import Columns
+from quorum._objects.custom_types import CUSTOM_TYPES
+from quorum._objects.mismatches import TolerantForm
+from quorum._objects.object_graph import DEPTH_MAX, SCALARS, difference, field_names, keeping_enums
+from quorum._objects.pydantic_models import is_model
+from quorum._objects.records import field_hint, is_frozen, is_typeddict, types_in
+from quorum._objects.running import RUNNING
+from quorum._objects.shared_objects import Place, has_identity, replace_at, steps_in
+from quorum._objects.table_fields import ROOT, TableBase, field_of, tables_in, values_by_class
+from quorum._objects.table_order import BadValue, is_sortable, unsortable_key
+from quorum.errors import ConfigError
+from quorumkit._behaviours import CHECKED_ROWS
+from quorumkit._caching import per_type
+from quorumkit._read_only import PLAIN_CLASSES, plain_class, read_only
+
+V = TypeVar("V")
+
+ROW_DEPTH_MAX: Final = 120
+"""The deepest nesting of a row. It leaves room for a record around the deepest argument."""
+
+_ALWAYS_STORABLE: Final = SCALARS - {str}  # CBOR refuses a string with surrogates
+
+
+def checked_key(table: object, key: Any) -> Any:
+    """Return a new key as a restart would restore it, or raise `BadValue`."""
+    key = _checked(table, key, "key")
+    if not is_sortable(key):
+        raise unsortable_key()
+    return key
+
+
+def checked_row(table: object, row: Any) -> Any:
+    """Return a read-only row as a restart would restore it, or raise `BadValue`."""
+    return _checked(table, row, "row")
+
+
+def _checked(table: object, value: Any, role: Literal["key", "row"]) -> Any:
+    kind = type(value)
+    if kind in _ALWAYS_STORABLE or (kind is str and value.isascii()):
+        return value
+    root = ROOT.get()
+    checker, mutable = _checker(Any if root is None else root[1]), list[int]()
+    try:
+        if checker.proves(value, mutable):
+            return sealed(value) if mutable else value
+        value = sealed(value)
+        _drop_caches(value)
+        return checker.restored(value, _annotations(table, role))
+    except BadValue as error:
+        error.place = role + error.place
+        raise
+
+
+def _annotations(table: object, role: Literal["key", "row"]) -> list[Any]:
+    """Return the annotation of a table's keys or rows; if that is not known, each possible one."""
+    if (root := ROOT.get()) is None:
+        return [Any]
+    tables = tables_in(field_of(table)[1]) or tables_in(root[1])
+    return [(get_args(one) or (Any, Any))[role == "row"] for one in tables] or [Any]
+
+
+class _OpenForm(TolerantForm):
+    """The form of a table that no server holds. Any class might be known to its snapshots."""
+
+    def can_name(self, kind: type) -> bool:
+        self._classes[kind.__name__] = kind
+        return True
+
+
+class _Checker:
+    """Checks values for the snapshots of one replicated class."""
+
+    def __init__(self, state_type: Any) -> None:
+        """`state_type` is `Any` outside a server."""
+        self._is_open = state_type is Any
+        self._form = _OpenForm(Any) if self._is_open else TolerantForm(state_type)
+        self._annotated = {get_origin(kind) or kind for kind in types_in(state_type)}
+        self._proof_of = cache(self._new_proof)
+
+    def proves(self, value: Any, mutable: list[int], depth: int = 0) -> bool:
+        """See `Layout.proves`. This is the usual path, and much faster than `restored`."""
+        kind = type(value)
+        if kind is not tuple:
+            return self._proof_of(kind)(value, mutable)
+        return depth < ROW_DEPTH_MAX and all(self.proves(one, mutable, depth + 1) for one in value)
+
+    def _new_proof(self, kind: type) -> Callable[[Any, list[int]], bool]:
+        base = PLAIN_CLASSES.get(kind, kind)
+        if base in (*SCALARS, list, dict):
+            return Columns(Any if base in (list, dict) else base).proves
+        if self._is_open or kind in self._annotated:
+            with suppress(TypeError):  # an unsupported class
+                return Columns(kind).proves
+        return lambda _value, _mutable: False
+
+    def restored(self, value: Any, annotations: list[Any]) -> Any:
+        """Encode and decode a value. If that fails, look for the field that is to blame."""
+        for annotation in annotations:
+            if kept := self._round_trip(value, annotation):
+                return kept[0]
+        place, kind = "", type(value)
+        while self._is_open or kind in self._annotated:
+            parts = ((name, getattr(value, name, None)) for name in field_names(kind) or ())
+            bad = (it for it in parts if not self._round_trip(it[1], field_hint(kind, it[0])))
+            if (found := next(bad, None)) is None:
+                break
+            place, value, kind = f"{place}.{found[0]}", found[1], type(found[1])
+        raise BadValue(
+            f"is a `{plain_class(value).__name__}` that a snapshot could not restore unchanged: "
+            f"store what its annotation says, as docs/raft/types.md describes",
+            place,
+        )
+
+    def _round_trip(self, value: Any, annotation: Any) -> list[Any]:
+        """Return a list with the value to store, or an empty list if it cannot be stored."""
+        try:
+            hooks = self._form.hooks_of(annotation)
+            with keeping_enums(self._form.can_name):
+                restored = hooks.typed(cbor2.loads(cbor2.dumps(hooks.plain(value))))
+            with keeping_enums(lambda _kind: True):
+                if difference(value, restored, DEPTH_MAX) is None:
+                    return [value]
+            # An enum that a snapshot cannot name becomes its value now, and not at a restart.
+            return [] if difference(value, restored, DEPTH_MAX) else [sealed(restored)]
+        except Exception as error:  # noqa: BLE001 - the hooks may raise anything
+            raise_if_local(error)
+            return []
+
+
+_checker: Final = per_type(_Checker)
+
+
+def sealed(value: Any, depth: int = 0) -> Any:
+    """Return a value with read-only containers; raise `BadValue` if something stays mutable.
+
+    The original is not changed. If it needs no change, it is returned.
+    """
+    kind = type(value)
+    if kind in SCALARS or kind in PLAIN_CLASSES or kind in CUSTOM_TYPES:
+        return value
+    if depth > ROW_DEPTH_MAX:
+        raise BadValue(f"has more than {ROW_DEPTH_MAX} levels, or contains itself")
+    if isinstance(value, dict | MappingProxyType):
+        items = {key: _sealed_part("[...]", item, depth) for key, item in value.items()}
+        if isinstance(value, dict):
+            return read_only(dict, items)
+        return value if all(map(is_, items.values(), value.values())) else MappingProxyType(items)
+    if _stays_mutable(kind):
+        raise BadValue(
+            f"is a `{kind.__name__}`, which could be changed in place: use frozen classes, tuples, "
+            f"lists, dicts and sets"
+        )
+    if (names := field_names(kind)) is not None:
+        parts = {name: _sealed_part(f".{name}", getattr(value, name, None), depth) for name in names}
+        return _with_fields(value, parts)
+    if isinstance(value, list | tuple):
+        members = [_sealed_part("[...]", item, depth) for item in value]
+        if kind is list:
+            return read_only(list, members)
+        return value if all(map(is_, members, value)) else tuple.__new__(kind, members)
+    return read_only(set, value) if kind is set else value
+
+
+def _sealed_part(step: str, part: Any, depth: int) -> Any:
+    try:
+        return sealed(part, depth + 1)
+    except BadValue as error:
+        error.place = step + error.place
+        raise
+
+
+def _with_fields(record: Any, fields: dict[str, Any]) -> Any:
+    changed = {name: one for name, one in fields.items() if one is not getattr(record, name, None)}
+    result = copy(record) if changed else record
+    for name, value in changed.items():
+        object.__setattr__(result, name, value)
+    return result
+
+
+def sealed_rows(rows: dict[Any, Any]) -> dict[Any, Any]:
+    """Return stored rows as read-only ones. A row that 0.6 has accepted is never refused."""
+    if not any(has_identity(kind) for kind, _ in values_by_class(iter(rows.values()))):
+        return rows
+    return {key: _sealed_if_possible(row) for key, row in rows.items()}
+
+
+def _sealed_if_possible(value: Any) -> Any:
+    try:
+        return sealed(value)
+    except BadValue:
+        return value
+
+
+def read_only_places(root: object) -> list[Place]:
+    """Return the places of the read-only containers that commands have stored outside tables.
+
+    They must be read-only after a restart too, or else an edit would fail only on some servers.
+    """
+    if not any(kind in PLAIN_CLASSES for kind, _ in values_by_class(iter((root,)))):
+        return []
+    found: list[Place] = []
+    waiting: list[tuple[Any, Place]] = [(root, ())]
+    while waiting:
+        value, place = waiting.pop()
+        if type(value) in PLAIN_CLASSES:
+            found.append(place)
+        elif not isinstance(value, TableBase):
+            waiting += ((part, (*place, step)) for step, part in steps_in(value))
+    return found
+
+
+def seal_places(root: object, places: Iterable[Place]) -> None:
+    """Make the containers read-only again that `read_only_places` has found."""
+    replace_at(root, places, _sealed_if_possible)
+
+
+def without_caches(row: V) -> V:
+    """Return a row. In a command, first forget the cached properties of its pydantic models.
+
+    A query fills them on one server only, and `model_copy` would carry them over to a new row.
+    """
+    if _has_caches(type(row)) and RUNNING.get() is not None and CHECKED_ROWS.is_active():
+        _drop_caches(row)
+    return row
+
+
+def _drop_caches(row: object) -> None:
+    for kind, records in values_by_class(iter((row,))):
+        for record, name in product(records, _cached_properties(kind)):
+            vars(record).pop(name, None)
+
+
+@per_type
+def _has_caches(kind: Any) -> bool:
+    classes = (one for one in types_in(kind) if is_model(one))
+    return any(map(_cached_properties, classes))
+
+
+@per_type
+def _cached_properties(kind: Any) -> list[str]:
+    members = (one for base in kind.__mro__ for one in vars(base).items()) if is_model(kind) else ()
+    return [name for name, member in members if isinstance(member, cached_property)]
+
+
+def check_rows(annotation: Any) -> None:
+    """Raise `ConfigError` if a table in this type has rows that could be changed in place."""
+    for table in tables_in(annotation):
+        for kind in types_in(*get_args(table)):
+            if _stays_mutable(get_origin(kind) or kind):
+                raise ConfigError(
+                    f"the rows of a table must be immutable, but {table} contains {kind}: use "
+                    f"frozen classes, tuples, lists, dicts and sets"
+                )
+
+
+@per_type
+def _stays_mutable(kind: Any) -> bool:
+    """Return whether the values of a class can change, and `sealed` cannot prevent that."""
+    if not isinstance(kind, type) or kind in (list, dict, set) or is_typeddict(kind):
+        return False
+    if field_names(kind) is not None:
+        return not is_frozen(kind)
+    return issubclass(kind, (MutableSequence, MutableMapping, MutableSet))

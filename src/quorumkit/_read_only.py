@@ -1,0 +1,63 @@
+"""The read-only lists, dicts and sets in the rows of a table.
+
+They are subclasses of the built-in containers, so `json`, pydantic and type checks accept them. A
+copy is an ordinary container, whether it is made by `copy`, `pickle` or `type(value)(items)`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from quorumkit._behaviours import CHECKED_ROWS
+
+
+def _read_only_class(base: Any, mutators: str) -> type:
+    def refusing(mutate: Callable[..., Any]) -> Callable[..., Any]:
+        def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            if not CHECKED_ROWS.is_active():  # an initial state is built before its version is known
+                return mutate(self, *args, **kwargs)
+            raise TypeError(
+                f"this {base.__name__} belongs to a row of a table, so it is read-only: change a "
+                f"copy, and `put` a new row"
+            )
+
+        return method
+
+    namespace = {
+        "__slots__": (),
+        "__new__": lambda _class, /, *args, **kwargs: base(*args, **kwargs),
+        "__reduce_ex__": lambda self, _protocol: (base, (base(self),)),
+        "__repr__": lambda self: repr(base(self)),
+        **{name: refusing(getattr(base, name)) for name in f"clear pop {mutators}".split()},
+    }
+    return type(f"ReadOnly{base.__name__.title()}", (base,), namespace)
+
+
+_READ_ONLY: Final[dict[type, Any]] = {
+    list: _read_only_class(
+        list, "__setitem__ __delitem__ __iadd__ __imul__ append extend insert remove reverse sort"
+    ),
+    dict: _read_only_class(dict, "__setitem__ __delitem__ __ior__ popitem setdefault update"),
+    set: _read_only_class(
+        set,
+        "__iand__ __ior__ __isub__ __ixor__ add discard remove update difference_update "
+        "intersection_update symmetric_difference_update",
+    ),
+}
+
+PLAIN_CLASSES: Final[dict[type, type]] = {kind: base for base, kind in _READ_ONLY.items()}
+"""The built-in class of each read-only container."""
+
+
+def read_only(base: Any, items: Iterable[Any]) -> Any:
+    """Return a read-only `list`, `dict` or `set` with these items."""
+    container = base.__new__(_READ_ONLY[base])
+    base.__init__(container, items)
+    return container
+
+
+def plain_class(value: object) -> type:
+    """Return the class of a value. A read-only container counts as its built-in class."""
+    kind = value.__class__
+    return PLAIN_CLASSES.get(kind, kind)
