@@ -18,6 +18,7 @@ BENCHMARKS = {
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
     "failover": "a killed leader under load; with --clients also a frozen or cut-off one",
     "large": "large states: snapshot, restart, and lookups during a backup, beside Consul",
+    "tables": "a large table: a page, a count, a write and its memory, beside another release",
     "sqlite": "replicated SQLite: writes beside dqlite, a Django page beside a file and PostgreSQL",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",

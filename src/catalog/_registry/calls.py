@@ -62,9 +62,12 @@ def caller() -> Caller:
 
 
 def now() -> quorum.Moment:
-    """Return the index and the cluster time of the running command; `NOW` in a unit test."""
+    """Return the index and the cluster time of the running command.
+
+    A unit test gets `quorum.NOW`. So does a query, in which reading its fields raises TypeError.
+    """
     call = _call_unless_tested()
-    return quorum.NOW if call is None else call.at
+    return call.at if call is not None and call.is_command else quorum.NOW
 
 
 def _call_unless_tested() -> quorum.Call | None:

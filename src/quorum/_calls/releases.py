@@ -95,6 +95,10 @@ def _encode_if_known(machine: Replicated[Any], call: Write) -> bytes | None:
         schema, encoded = machine.schema, machine.encode_call(*call)
     except NotUpgraded:
         return None
+    except TypeError:
+        # Raise at once unless the newest library version, which may be active, takes the arguments.
+        call.command.plain_arguments(call.args, call.kwargs)
+        return None
     # The machine's thread may have activated another schema meanwhile.
     is_valid = schema is not None and schema is machine.schema
     return encoded if is_valid else None

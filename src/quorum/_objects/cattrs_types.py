@@ -74,6 +74,7 @@ from quorum._objects.records import (
     only_stores_fields,
 )
 from quorum._objects.stored_records import record_maker
+from quorum._objects.table_fields import tables_in
 from quorum._objects.tuples import UntypedTuple
 from quorum._objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
 from quorumkit._behaviours import STORED_FOLDS
@@ -143,6 +144,8 @@ class Converter(Cbor2Converter):
         self._register(_has_hidden_items, self._named_tuple_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
         self.register_structure_hook_func(_is_literal, _choice)
+        self.register_unstructure_hook_factory(_is_table, self.gen_unstructure_attrs_fromdict)
+        self.register_structure_hook_factory(_is_table, self.gen_structure_attrs_fromdict)
 
     def hooks(self, kind: Any, advice: str) -> Hooks:
         """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
@@ -467,6 +470,13 @@ def _typed_time(plain: Any) -> time:
 def _none(value: Any, _kind: Any) -> None:
     if value is not None:
         raise TypeError(f"expected None, not {value!r:.100}")
+
+
+def _is_table(kind: Any) -> bool:
+    """Return True for a `Table` or a `KeptTable`: a mapping that is stored by its fields."""
+    origin = get_origin(kind) or kind
+    is_mapping = isinstance(origin, type) and issubclass(origin, Mapping)
+    return is_mapping and field_names(origin) is not None and bool(tables_in(origin))
 
 
 def _is_literal(kind: Any) -> bool:

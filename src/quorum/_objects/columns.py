@@ -35,6 +35,7 @@ from quorum._objects.records import (
     field_hints,
     filled,
     has_overrides,
+    is_frozen,
     only_checks_fields,
     only_stores_fields,
 )
@@ -69,9 +70,15 @@ _UNTYPED: Final = (*SCALARS, list[Any], dict[str, Any])
 class Columns:
     """Proves the values of one type, and converts them to and from columns."""
 
-    def __init__(self, kind: Any, form_of: Callable[[Any], Form | Hooks] = Form) -> None:
-        """`form_of` returns the conversions of the rows of a type."""
-        self._form_of = cache(form_of)
+    def __init__(
+        self, kind: Any, form_of: Callable[[Any], Form | Hooks] = Form, *, for_rows: bool = False
+    ) -> None:
+        """`form_of` returns the conversions of the rows of a type.
+
+        With `for_rows`, a proof trusts a frozen dataclass or attrs class to have only its fields.
+        Looking at its `__dict__` would make Python create one, at 64 bytes for each stored row.
+        """
+        self._form_of, self._for_rows = cache(form_of), for_rows
         self._layout_of = cache(self._new_layout)
         self._layout = self._new_layout(kind, 0)
         self.proves = self._layout.proves
@@ -115,12 +122,13 @@ class Columns:
         fields = {one: part(filled(hints.get(one, Any), held)) for one in field_names(kind) or ()}
         common = rows.form, rows.depth_max, kind, fields, has_identity(kind)
         if is_model(kind):
-            return layouts.Models(*common, is_simple=True)
+            return layouts.Models(*common, is_simple=True, may_have_extras=True)
+        may_have_extras = bool(kind.__dictoffset__) and not (self._for_rows and is_frozen(kind))
         for name, layout in fields.items():
             if isinstance(layout, layouts.Dicts) and is_read_only_mapping(kind, name):
                 fields[name] = evolve(layout, kind=MappingProxyType)
         is_simple = only_stores_fields(kind) or only_checks_fields(kind) or is_table_type(kind)
-        return layouts.Records(*common, is_simple, column_maker(kind))
+        return layouts.Records(*common, is_simple, may_have_extras, column_maker(kind))
 
 
 def _union(members: Sequence[Any], rows: Layout, part: Callable[[Any], Layout]) -> Layout:

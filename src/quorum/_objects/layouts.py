@@ -405,6 +405,8 @@ class _Fields(Layout):
     has_identity: bool
     is_simple: bool
     """False if the class runs code of its own when an object is restored, which proves nothing."""
+    may_have_extras: bool
+    """True if a proof must look for attributes that are no fields."""
 
     def proves(self, value: Any, seen: list[int]) -> bool:
         if type(value) is not self.kind or not self.is_simple:
@@ -414,7 +416,7 @@ class _Fields(Layout):
         for name, layout in self.fields.items():
             if not layout.proves(getattr(value, name, ...), seen):
                 return False
-        return not hasattr(value, "__dict__") or vars(value).keys() <= self.fields.keys()
+        return not self.may_have_extras or vars(value).keys() <= self.fields.keys()
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values)

@@ -110,7 +110,7 @@ class _Checker:
             return Columns(Any if base in (list, dict) else base).proves
         if self._is_open or kind in self._annotated:
             with suppress(TypeError):  # an unsupported class
-                return Columns(kind).proves
+                return Columns(kind, for_rows=True).proves
         return lambda _value, _mutable: False
 
     def restored(self, value: Any, annotations: list[Any]) -> Any:

@@ -9,8 +9,11 @@ import trio
 from attrs import Factory, define
 
 import quorum
+import quorum.testing
 from catalog import BaseRegistry, KeptTable, Refused
 from catalog.testing import open_cluster
+from quorum.batteries import Table
+from quorumkit._behaviours import run_at_library_version
 
 
 @define
@@ -32,6 +35,38 @@ class Providers(BaseRegistry):
     def _on_row_removed(self, _table: KeptTable[str], name: str) -> None:
         if name == "faulty":
             raise KeyError(name)
+
+
+def test_a_kept_table_reads_like_a_table_in_a_plain_unit_test():
+    """Its commands are just methods there."""
+    registry = Providers()
+    kept = registry.providers
+    assert not kept
+    assert run_at_library_version(1, bool, kept)  # as in 0.6
+    for name in ("bo", "ann", "cy"):
+        registry.offer(name)
+    kept.pop("cy")
+
+    assert [("ann", "ann"), ("bo", "bo")] == list(kept.items()) == list(dict(kept).items())
+    assert (2, True, "bo") == (len(kept), "bo" in kept, next(reversed(kept)))
+    assert {"bo": "bo"} == kept.scan("b") == kept.starting_with("b") == kept.select().page(after="ann")
+    assert {name for name in vars(Table) if not name.startswith("_")} - {"clear"} <= {*dir(kept)}
+
+
+async def test_a_kept_table_needs_a_registry(autojump_clock):
+    """In another class its rows would never expire."""
+
+    @define
+    class Plain:
+        kept: KeptTable[str] = Factory(KeptTable)
+
+        @quorum.command
+        def offer(self) -> None:
+            self.kept.put("a", "a", ttl=1)
+
+    async with quorum.testing.open_cluster(Plain) as cluster:
+        with pytest.raises(RuntimeError, match="Guarded"):
+            await cluster.replicas["n1"].do(Plain.offer)
 
 
 @pytest.mark.long

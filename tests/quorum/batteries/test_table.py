@@ -1,5 +1,6 @@
 """Tables: indexes, undo, watches that sleep, and a rollout that adds a field and an index."""
 
+from collections import deque
 from collections.abc import Mapping
 from contextlib import asynccontextmanager, suppress
 from copy import deepcopy
@@ -252,13 +253,13 @@ class Open:
 
 
 @frozen
-class WithList:
-    items: tuple[list[str], ...]
+class WithDeque:
+    items: tuple[deque[str], ...]
 
 
 @pytest.mark.parametrize(
     "kind",
-    [Table[int, Open], Table[int, WithList], dict[str, Table[int, dict[str, int]]]],
+    [Table[int, Open], Table[int, WithDeque], dict[str, Table[int, list[Open]]]],
     ids=["class", "field", "nested"],
 )
 def test_rows_that_could_change_in_place_are_refused(kind):
@@ -506,20 +507,3 @@ def test_distinct_sorts_enums_and_optional_parts(values):
 def test_a_table_is_shown_like_a_dict():
     """This is `quorum show SERVERS orders.3.customer`."""
     assert "eva" == select(Shop(Table({3: Order("eva")})), "orders.3.customer")
-
-
-def test_a_dict_does_not_become_a_table_by_its_annotation():
-    """The error points to a migration."""
-
-    @define
-    class Former:
-        orders: dict[int, Order] = field(factory=dict)
-
-        @command
-        def clear(self) -> None:
-            self.orders.clear()
-
-    with pytest.raises(
-        quorum.errors.MachineTooOld, match=r"`orders` .* add a field with the new type"
-    ):
-        Replicated(Shop()).restore(Replicated(Former({0: Order("eva")})).snapshot())

@@ -1,0 +1,30 @@
+"""Runs a replicated object without a server, for the tests of tables."""
+
+from quorum._machine.state_machine import Failed
+from quorum.lowlevel import Replicated, encode
+from tests.quorum.objects.test_replicated_object import log
+
+
+class Machine(Replicated):  # type: ignore[type-arg]
+    """A state machine at the newest library version, or else at that of quorumkit 0.6."""
+
+    def __init__(self, state, *, as_in_0_6=False):
+        super().__init__(state)
+        if not as_in_0_6:
+            self.switch()
+
+    def switch(self):
+        self.apply(log(self.encode_library_version(with_schema=True)))
+
+    def result(self, method, *args):
+        return self.apply(log(encode(method, *args)))[0]
+
+    def do(self, method, *args):
+        """Apply a command. Return the text of its error, or an empty string."""
+        result = self.result(method, *args)
+        return result.reason if isinstance(result, Failed) else ""
+
+    def restarted(self, kind=None):
+        other = Machine((kind or type(self.state))(), as_in_0_6=True)
+        other.restore(self.snapshot())
+        return other
