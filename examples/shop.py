@@ -7,51 +7,61 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from decimal import Decimal
+from typing import Annotated
 from uuid import UUID
 
-from fastapi import FastAPI, Response
+from fastapi import Depends, FastAPI, Request, Response
 from pydantic import BaseModel
 
 from quorum import ProposalError, aio, command
+from quorum.batteries import Table
 
 
-class Order(BaseModel):
+class Order(BaseModel, frozen=True):
     id: UUID  # chosen by the customer, who can then repeat a request safely
     price: Decimal
 
 
 @dataclass
 class Shop:
-    by_id: dict[UUID, Order] = field(default_factory=dict)
+    orders: Table[UUID, Order] = field(default_factory=Table)
 
     @command
     def add(self, order: Order) -> None:
-        if self.by_id.setdefault(order.id, order) is not order:
+        if order.id in self.orders:
             raise ValueError(f"the order {order.id} exists")
+        self.orders.put(order.id, order)
 
-    def orders(self) -> list[Order]:
-        return list(self.by_id.values())
+    def page(self, after: UUID | None) -> list[Order]:
+        return list(self.orders.select().page(20, after=after).values())
 
 
 @asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with aio.connect() as app.state.shop:
-        yield
+async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, aio.Client[Shop]]]:
+    async with aio.connect(kind=Shop) as shop:
+        yield {"shop": shop}
 
 
+async def shop_of(request: Request) -> aio.Client[Shop]:
+    shop: aio.Client[Shop] = request.state.shop
+    return shop
+
+
+ShopClient = Annotated[aio.Client[Shop], Depends(shop_of)]
 app = FastAPI(lifespan=lifespan)
 app.add_exception_handler(ValueError, lambda _, error: Response(str(error), 409))
 app.add_exception_handler(ProposalError, lambda _, error: Response(str(error), 503))
 
 
 @app.post("/orders", status_code=201)
-async def add(order: Order) -> None:
-    await app.state.shop.do(Shop.add, order)
+async def add(shop: ShopClient, order: Order) -> None:
+    await shop.do(Shop.add, order)
 
 
 @app.get("/orders")
-async def orders() -> list[Order]:
-    return list(await app.state.shop.read(Shop.orders))
+async def orders(shop: ShopClient, after: UUID | None = None) -> list[Order]:
+    """Return 20 orders. For the next page, pass the last ID as `after`."""
+    return await shop.read(Shop.page, after)
 
 
 if __name__ == "__main__":

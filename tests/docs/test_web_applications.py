@@ -61,9 +61,9 @@ def web_client(port):
     return httpx.Client(base_url=url, headers=headers, timeout=60, trust_env=False)
 
 
-def test_the_shop_has_at_most_60_lines():
+def test_the_shop_has_at_most_70_lines():
     """That is all that a replicated service needs."""
-    assert len((EXAMPLES / "shop.py").read_text().splitlines()) <= 60
+    assert len((EXAMPLES / "shop.py").read_text().splitlines()) <= 70
 
 
 @pytest.mark.long
@@ -78,6 +78,7 @@ def test_the_shop_stores_a_repeated_order_once(start, tmp_path):
         wait_until(lambda: web.get("/orders").status_code == 200)
         assert [web.post("/orders", json=order).status_code for _ in range(2)] == [201, 409]
         assert web.get("/orders").json() == [order]
+        assert web.get("/orders", params={"after": order["id"]}).json() == []
 
 
 @pytest.mark.long

@@ -538,6 +538,8 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
     known.method.__dict__[_MARK] = known
     note_import(known.method)
     class_cell = None
+    # A table's own writes are frequent, and change nothing if they fail.
+    is_atomic = getattr(known.method, "__module__", "") == "quorum._objects.table"
 
     def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         nonlocal class_cell  # see `_share_class_cell`
@@ -547,6 +549,8 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
                 f"{known} was called directly on an object that a server holds, so the other "
                 f"servers would never see the change: write `replica.do({known}, ...)`"
             )
+        if is_atomic:
+            return known.method(self, *args, **kwargs)
         if running is not None and known.moment is not None:
             return in_transaction(self, known.call_within, running.moment, self, args, kwargs)
         return in_transaction(self, known.method, self, *args, **kwargs)

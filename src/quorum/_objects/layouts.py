@@ -12,11 +12,11 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import chain, filterfalse, repeat
 from operator import attrgetter, is_, itemgetter
-from types import MappingProxyType
+from types import MappingProxyType, NoneType
 from typing import Any, Final, TypeAlias
 
 import cbor2
-from attrs import frozen
+from attrs import field, frozen
 
 from quorum._objects.column_format import (
     Column,
@@ -31,7 +31,7 @@ from quorum._objects.column_format import (
 from quorum._objects.everyday_values import is_mismatch, label_of
 from quorum._objects.hooks import Hooks
 from quorum._objects.interruptible import Interruptible, dumps
-from quorum._objects.object_graph import are_only_parts, blocks, differ
+from quorum._objects.object_graph import SCALARS, are_only_parts, blocks, differ
 from quorum._objects.pydantic_models import GIVEN, model_maker, required_fields, writes_given
 from quorum._objects.stored_records import record_maker
 from quorumkit._read_only import PLAIN_CLASSES, plain_class
@@ -57,6 +57,11 @@ class Layout:
         The list gets the ID of each part that can change, to show which of them occur twice.
         """
         return False
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        """The classes whose values are all proven, apart from strings that are not ASCII."""
+        return frozenset()
 
     def fits(self, _values: list[Any], /) -> bool:
         """Return whether a block of values can have this layout's own kind of column."""
@@ -111,6 +116,10 @@ class Atoms(Layout):
 
     def proves(self, value: Any, _seen: list[int]) -> bool:
         return type(value) is self.kind
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        return frozenset({self.kind}) & SCALARS
 
 
 @frozen
@@ -245,6 +254,10 @@ class Optionals(Layout):
 
     def proves(self, value: Any, seen: list[int]) -> bool:
         return value is None or self.inner.proves(value, seen)
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        return self.inner.scalars | {NoneType}
 
     def fits(self, values: list[Any]) -> bool:
         present = [one for one in values if one is not None]
@@ -407,14 +420,22 @@ class _Fields(Layout):
     """False if the class runs code of its own when an object is restored, which proves nothing."""
     may_have_extras: bool
     """True if a proof must look for attributes that are no fields."""
+    _proofs: Sequence[tuple[str, frozenset[type], Callable[..., bool]]] = field(init=False)
+
+    @_proofs.default
+    def _proofs_of_fields(self) -> Any:
+        return [(name, layout.scalars, layout.proves) for name, layout in self.fields.items()]
 
     def proves(self, value: Any, seen: list[int]) -> bool:
         if type(value) is not self.kind or not self.is_simple:
             return False
         if self.has_identity:
             seen.append(id(value))
-        for name, layout in self.fields.items():
-            if not layout.proves(getattr(value, name, ...), seen):
+        for name, scalars, proves in self._proofs:
+            part = getattr(value, name, ...)
+            if (kind := type(part)) in scalars and (kind is not str or part.isascii()):
+                continue  # most fields end here, without a call
+            if not proves(part, seen):
                 return False
         return not self.may_have_extras or vars(value).keys() <= self.fields.keys()
 

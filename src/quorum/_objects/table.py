@@ -31,7 +31,7 @@ from quorum._objects.commands import command
 from quorum._objects.object_graph import field_names
 from quorum._objects.running import RUNNING
 from quorum._objects.table_fields import TableBase, check_attribute, field_of, tables_of
-from quorum._objects.table_indexes import Indexes, StableIterator, values_of
+from quorum._objects.table_indexes import Indexes, values_of
 from quorum._objects.table_order import (
     LOWEST,
     After,
@@ -43,7 +43,7 @@ from quorum._objects.table_order import (
     position,
     sort_key,
 )
-from quorum._objects.table_rows import checked_key, checked_row, sealed_rows, without_caches
+from quorum._objects.table_rows import checked, checked_key, sealed_rows, without_caches
 from quorum._objects.topics import note_changes, note_read
 from quorum._objects.transactions import on_failure
 from quorumkit._behaviours import CHECKED_ROWS, MAPPING_TABLES, SORTED_TABLES
@@ -129,9 +129,9 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         With a `limit`, at most that many rows are returned. See `select` for pages and counts.
         """
         entries = self._entries_with(attribute, value)
-        with self._indexes.reading:
-            found = entries[:limit]
-        return self._rows_at(found)
+        if type(entries) is list:  # a slice of a list is atomic
+            return self._rows_at(entries[:limit]) if entries else {}
+        return self.select(attribute, value).page(limit)
 
     def distinct(self, attribute: str) -> list[Any]:
         """Return the sorted values, except None, for which `where` finds any row."""
@@ -259,8 +259,10 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         return indexes
 
     def _index(self, build: Callable[[Mapping[K, V], str], T], attribute: str) -> T:
-        if not self._rows and MAPPING_TABLES.is_active():
-            check_attribute(self, attribute)
+        known = self._indexes.known_attributes
+        is_in_doubt = not self._rows and attribute not in known and MAPPING_TABLES.is_active()
+        if is_in_doubt and check_attribute(self, attribute):
+            known.add(attribute)
         try:
             return build(self._rows, attribute)
         except Exception:
@@ -289,19 +291,18 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
     def _rows_at(self, entries: list[Any]) -> dict[K, V]:
         rows = self._rows
-        if RUNNING.get() is None:
-            return {key: rows[key] for key in keys_of(entries)}
-        return {key: without_caches(rows[key]) for key in keys_of(entries)}
+        found = {key: rows[key] for key in keys_of(entries)}
+        if RUNNING.get() is not None:
+            for row in found.values():
+                without_caches(row)
+        return found
 
     def _item_at(self, entry: Any) -> tuple[K, V]:
         key = key_of(entry)
         return key, without_caches(self._rows[key])
 
     def _iterate(self, direction: Callable[[Any], Any], item: Callable[[Any], T]) -> Iterator[T]:
-        iterator = StableIterator(map(item, direction(self._sorted_keys())))
-        with self._indexes.reading:
-            self._indexes.iterators.add(iterator)
-        return iterator
+        return self._indexes.stable(map(item, direction(self._sorted_keys())))
 
     def _all_rows(self) -> dict[K, V]:
         note_read(self, "rows")
@@ -317,7 +318,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         try:
             if key not in self._rows:
                 key = checked_key(self, key)
-            return self._write(key, checked_row(self, row), key_must_fit=True)
+            return self._write(key, checked(self, row, "row"), key_must_fit=True)
         except BadValue as error:
             name = field_of(self)[0]
             table = f"`{name}`" if name else "the table"

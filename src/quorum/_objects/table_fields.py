@@ -106,17 +106,13 @@ def field_of(table: object) -> tuple[str, Any]:
     return (fields and fields.find(state, table)) or ("", Any)
 
 
-def check_attribute(table: object, attribute: str) -> None:
-    """Raise AttributeError if the annotation of a table shows that no row has this attribute."""
-    if row_types := _rows_without(field_of(table)[1], attribute):
-        raise AttributeError(f"{row_types} has no attribute {attribute!r:.100}")
-
-
-def _rows_without(annotation: Any, attribute: str) -> str:
-    kinds = _row_classes(annotation)
-    if any(_may_have(kind, attribute) for kind in kinds):
-        return ""
-    return " or ".join(repr(kind.__name__) for kind in kinds)
+def check_attribute(table: object, attribute: str) -> bool:
+    """Raise AttributeError if no row can have an attribute. Return False if that is not known."""
+    kinds = _row_classes(field_of(table)[1])
+    if kinds and not any(_may_have(kind, attribute) for kind in kinds):
+        names = " or ".join(repr(kind.__name__) for kind in kinds)
+        raise AttributeError(f"{names} has no attribute {attribute!r:.100}")
+    return bool(kinds)
 
 
 @per_type

@@ -9,10 +9,9 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from contextlib import suppress
 from threading import Lock
 from typing import Any, Final, TypeVar
-from weakref import WeakSet
+from weakref import ref
 
 from sortedcontainers import SortedList
 
@@ -55,7 +54,10 @@ class Indexes:
         """For each attribute that was searched by range: sorted pairs of a value and a key."""
         self.prefix_lengths: set[int] = set()
         """The lengths of the key prefixes that queries have asked for."""
-        self.iterators: WeakSet[StableIterator[Any]] = WeakSet()
+        self.known_attributes: set[str] = set()
+        """Those that the annotation of the table allows."""
+        self.iterators: set[ref[StableIterator[Any]]] = set()
+        """Those that are still in use."""
         self._is_unsortable = False
         """Remembers that sorting has failed, until a key is removed."""
         # Commands go on when a slow query is cancelled, but its thread may still use an index. So a
@@ -111,6 +113,13 @@ class Indexes:
             return sorted(rows, key=sort_key)
         except TypeError:
             return sorted(rows, key=repr)
+
+    def stable(self, items: Iterator[T]) -> Iterator[T]:
+        """Return an iterator that later writes do not disturb."""
+        iterator = StableIterator(items)
+        with self.reading:
+            self.iterators.add(ref(iterator, self.iterators.discard))
+        return iterator
 
     def copy_order(self, other: Indexes) -> None:
         """Take the sorted keys of an equal table, since sorting them again blocks all threads."""
@@ -172,9 +181,10 @@ class Indexes:
 
     def detach_iterators(self) -> None:
         """Let all open iterators finish with the present rows."""
-        while self.iterators:
-            with suppress(KeyError):  # the last one was garbage-collected just now
-                self.iterators.pop().detach()
+        for reference in self.iterators.copy():
+            if (iterator := reference()) is not None:
+                iterator.detach()
+        self.iterators.clear()
 
     def _sort(self, rows: Mapping[Any, Any]) -> Entries | None:
         if self.order is None and not self._is_unsortable:

@@ -43,23 +43,20 @@ _ALWAYS_STORABLE: Final = SCALARS - {str}  # CBOR refuses a string with surrogat
 
 def checked_key(table: object, key: Any) -> Any:
     """Return a new key as a restart would restore it, or raise `BadValue`."""
-    key = _checked(table, key, "key")
+    key = checked(table, key, "key")
     if not is_sortable(key):
         raise unsortable_key()
     return key
 
 
-def checked_row(table: object, row: Any) -> Any:
-    """Return a read-only row as a restart would restore it, or raise `BadValue`."""
-    return _checked(table, row, "row")
-
-
-def _checked(table: object, value: Any, role: Literal["key", "row"]) -> Any:
+def checked(table: object, value: Any, role: Literal["key", "row"]) -> Any:
+    """Return a read-only value as a restart would restore it, or raise `BadValue`."""
     kind = type(value)
     if kind in _ALWAYS_STORABLE or (kind is str and value.isascii()):
         return value
     root = ROOT.get()
-    checker, mutable = _checker(Any if root is None else root[1]), list[int]()
+    checker = _checker(Any if root is None else root[1])
+    mutable: list[int] = []
     try:
         if checker.proves(value, mutable):
             return sealed(value) if mutable else value

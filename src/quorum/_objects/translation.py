@@ -166,6 +166,8 @@ class Translator:
         if label_of(value) in (DEQUE, DEFAULTDICT):
             return self._labelled(value, source, target)
         if value is not None and (rows := _dict_and_table(self._source, source, self._target, target)):
+            if None in value.values():  # a table has no such rows
+                raise Untranslatable(None)
             return {_ROWS: self._translate(value, source, rows)}
         if value is not None and (rows := _dict_and_table(self._target, target, self._source, source)):
             return self._translate(value[_ROWS], rows, target)

@@ -11,6 +11,7 @@ from quorum._objects.listeners import Listener
 from quorum._objects.object_snapshot import plain_fields
 from quorum._objects.topics import EVERYTHING, noting_reads
 from quorum.batteries import Table
+from quorum.errors import MachineTooOld
 from quorum.lowlevel import encode
 from quorum.testing import check_upgrade
 from tests.quorum.batteries.tables import Machine
@@ -171,6 +172,18 @@ def test_a_stored_dict_becomes_a_table_by_its_annotation():
     assert [1, 3] == list(table.where("status", ""))
     with pytest.raises(TypeError, match="read-only"):
         table[3].labels.clear()
+
+
+def test_a_dict_with_none_does_not_become_a_table():
+    """The table would lose that key."""
+
+    @dataclass
+    class WithNone(WithDict):
+        jobs: dict[int, Any] = field(default_factory=lambda: {1: None})
+
+    old = Machine(WithNone())
+    with pytest.raises(MachineTooOld, match="`jobs` = None"):
+        old.restarted(WithTable)
 
 
 def test_check_upgrade_accepts_a_dict_that_becomes_a_table():

@@ -1,0 +1,42 @@
+"""Broken rules of `Table`."""
+
+from __future__ import annotations
+
+from quorum._objects import table, table_rows
+from quorum._objects.table_fields import TableFields
+from quorumkit._behaviours import Behaviour
+from tests.sabotage.rows import Named, broken
+
+RULES = "tests/quorum/batteries/test_table_rules.py::test_"
+UPGRADES = "tests/quorum/batteries/test_table_upgrades.py::test_"
+
+
+@broken(Named(f"{RULES}equal_tables_have_equal_digests_snapshots_and_results"))
+def digest_has_the_insertion_order(patch):
+    """Equal tables count as different states."""
+    patch.setattr(table, "SORTED_TABLES", Behaviour(since=99))
+
+
+@broken(Named(f"{UPGRADES}digests_keep_the_insertion_order_until_the_switch"))
+def tables_are_sorted_during_the_rollout(patch):
+    """The servers of 0.6 and 0.7 have different digests."""
+    patch.setattr(table, "SORTED_TABLES", Behaviour(since=1))
+    patch.setattr("quorum._objects.table_indexes.SORTED_TABLES", Behaviour(since=1))
+
+
+@broken(Named(f"{RULES}a_unit_test_sees_the_same_refusal"))
+def any_row_is_stored(patch):
+    """One bad row ends all backups."""
+    patch.setattr(table, "checked", lambda _table, row, _role: row)
+
+
+@broken(Named(f"{RULES}a_container_of_a_row_stays_read_only_in_another_field"))
+def restart_makes_containers_editable(patch):
+    """An edit succeeds only on the servers that have restarted."""
+    patch.setattr(table_rows, "replace_at", lambda *_: None)
+
+
+@broken(Named(f"{RULES}a_failed_command_restores_a_table_that_it_has_replaced"))
+def replaced_table_is_not_restored(patch):
+    """A failed import leaves the table empty."""
+    patch.setattr(TableFields, "_restore", lambda *_: None)
