@@ -38,7 +38,7 @@ class Shop:
 
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, aio.Client[Shop]]]:
-    async with aio.connect(kind=Shop) as shop:
+    async with aio.connect(state_type=Shop) as shop:
         yield {"shop": shop}
 
 

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from itertools import count, islice
 from random import Random
 from time import process_time
+from typing import Any
 
 import trio
 
@@ -78,7 +79,7 @@ def main(argv: list[str] | None = None) -> None:
     finish("tables", rows, COLUMNS, options, note="ratio: this release to the other one")
 
 
-def measure_with(python: str, size: int):
+def measure_with(python: str, size: int) -> Any:
     line = [python, "-m", "benchmarks.raft.tables", str(size)]
     return json.loads(subprocess.run(line, stdout=subprocess.PIPE, check=True).stdout)
 

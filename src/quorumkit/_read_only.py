@@ -15,7 +15,9 @@ from quorumkit._behaviours import CHECKED_ROWS
 def _read_only_class(base: Any, mutators: str) -> type:
     def refusing(mutate: Callable[..., Any]) -> Callable[..., Any]:
         def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-            if not CHECKED_ROWS.is_active():  # an initial state is built before its version is known
+            if (
+                not CHECKED_ROWS.is_active()
+            ):  # an initial state is built before its version is known
                 return mutate(self, *args, **kwargs)
             raise TypeError(
                 f"this {base.__name__} belongs to a row of a table, so it is read-only: change a "
@@ -26,7 +28,7 @@ def _read_only_class(base: Any, mutators: str) -> type:
 
     namespace = {
         "__slots__": (),
-        "__new__": lambda _class, /, *args, **kwargs: base(*args, **kwargs),
+        "__new__": lambda _class, /, *args, **kwargs: base(*args, **kwargs),  # noqa: PLW0108 - it drops the class
         "__reduce_ex__": lambda self, _protocol: (base, (base(self),)),
         "__repr__": lambda self: repr(base(self)),
         **{name: refusing(getattr(base, name)) for name in f"clear pop {mutators}".split()},

@@ -11,6 +11,7 @@ from quorum._calls.session import Session
 from quorum._machine import sessions
 from quorum._objects import listeners, table
 from quorum._objects.commands import CommandMethod
+from quorum._objects.table_indexes import Indexes
 from quorum._remote.gate import Gate
 from quorum._remote.service import Service
 from quorum._trio.loop import Loop
@@ -92,7 +93,8 @@ def table_not_undone(patch):
 @broken(Named(TABLES + "test_a_write_waits_for_a_thread_that_builds_an_index"))
 def index_built_during_write(patch):
     """A thread builds an index while a command writes."""
-    patch.setattr(table._Indexes, "lock", property(lambda _: nullcontext(), lambda *_: None))
+    unlocked = property(lambda _: nullcontext(), lambda *_: None)
+    patch.setattr(Indexes, "building", unlocked, raising=False)
 
 
 @broken(Named(TABLES + "test_a_copy_has_no_later_command_and_no_later_session"))

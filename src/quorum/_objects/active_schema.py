@@ -132,7 +132,7 @@ class ActiveSchema:
 
     @cached_property
     def former_dicts(self) -> list[tuple[str, ...]]:
-        """The paths of the fields that have tables in this release, and dicts in the recorded one."""
+        """The paths of the fields with tables in this release, and dicts in the recorded one."""
         found = self._writers[STATE].differences() if self.changes(STATE) else ()
         places = (one.place.partition("[")[0] for one in found if one.kind == "table")
         return [tuple(place.split(".")[1:]) for place in places]

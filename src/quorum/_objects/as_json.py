@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import deque
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import date, time
 from enum import Enum
 from math import isfinite
@@ -40,7 +41,8 @@ def to_json(value: Any) -> bytes:
 
 def _named_parts(value: Any) -> dict[str, Any] | None:
     if isinstance(value, Table):
-        value = value.scan()
+        with suppress(TypeError):  # keys that cannot be sorted are shown in the table's own field
+            value = value.scan()
     if (names := field_names(value.__class__)) is not None:
         return {name: getattr(value, name, None) for name in names}
     if isinstance(value, Mapping):

@@ -78,7 +78,7 @@ from quorum._objects.table_fields import tables_in
 from quorum._objects.tuples import UntypedTuple
 from quorum._objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
 from quorumkit._behaviours import STORED_FOLDS
-from quorumkit._read_only import plain_class
+from quorumkit._read_only import PLAIN_CLASSES, plain_class
 
 T = TypeVar("T")
 
@@ -144,6 +144,8 @@ class Converter(Cbor2Converter):
         self._register(_has_hidden_items, self._named_tuple_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
         self.register_structure_hook_func(_is_literal, _choice)
+        for kind in PLAIN_CLASSES:
+            self.register_unstructure_hook(kind, lambda value: self.unstructure(value.copy()))
         self.register_unstructure_hook_factory(_is_table, self.gen_unstructure_attrs_fromdict)
         self.register_structure_hook_factory(_is_table, self.gen_structure_attrs_fromdict)
 
@@ -418,8 +420,8 @@ def _plain_dict(kind: Any, converter: Any) -> Callable[[Mapping[Any, Any]], dict
 def _plain_datetime(moment: datetime) -> float | str:
     """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name.
 
-    The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`. Without
-    such a zone, the brackets are empty, and are written only for the second of two equal times.
+    The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`.
+    Without such a zone, the brackets are empty, and are written only if the `fold` is 1.
     """
     if key := _zone_key(moment):
         return f"{moment.isoformat()} [{key}]{moment.fold}"

@@ -25,6 +25,7 @@ from quorum._objects.object_graph import difference, field_names, has_more_value
 from quorum._objects.tuples import TUPLE_DECODERS, TUPLE_ENCODERS, loads_with_tuples
 from quorum.errors import CommandFailed, Denied, QuorumError
 from quorumkit._errors import ErrorWithOutcome
+from quorumkit._read_only import read_only
 
 VALUES_MAX: Final = 256
 """The size limit of one argument or attribute of an exception, in values; 1 KiB of text is one.
@@ -139,7 +140,8 @@ def _refuse(*_: object) -> None:
     raise TypeError("the order of a set differs between servers")
 
 
-_ENCODERS: Final = {**TUPLE_ENCODERS, set: _refuse, frozenset: _refuse}
+_SETS: Final = (set, frozenset, type(read_only(set, ())))
+_ENCODERS: Final[dict[type, Any]] = {**TUPLE_ENCODERS, **dict.fromkeys(_SETS, _refuse)}
 
 
 def _find(classes: Sequence[Sequence[str]]) -> list[Any]:

@@ -48,7 +48,7 @@ class Call:
     root: Any = field(repr=False)
     """The whole replicated object. A watch of a part notices only changes of its tables."""
     is_command: bool = False
-    at: Moment = Moment()
+    at: Moment = Moment()  # noqa: RUF009 - frozen; unlike `NOW`, a check may log it
     """The moment of a command, while it is applied."""
     host: str = ""
     """The client's host, for logs. Empty for a `Replica`, and while a command is applied."""

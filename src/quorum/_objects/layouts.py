@@ -432,7 +432,7 @@ class _Fields(Layout):
         if self.has_identity:
             seen.append(id(value))
         for name, scalars, proves in self._proofs:
-            part = getattr(value, name, ...)
+            part: Any = getattr(value, name, ...)
             if (kind := type(part)) in scalars and (kind is not str or part.isascii()):
                 continue  # most fields end here, without a call
             if not proves(part, seen):

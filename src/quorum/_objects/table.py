@@ -432,7 +432,9 @@ class Selection(Generic[K, V, Cursor]):
         match cursor:
             case [value, key]:
                 return sort_key(value), entry_of(key)
-        raise TypeError(f"`after` must be the pair of the last row's `{self._attribute}` and its key")
+        raise TypeError(
+            f"`after` must be the pair of the last row's `{self._attribute}` and its key"
+        )
 
 
 class _Keys(KeysView[K]):

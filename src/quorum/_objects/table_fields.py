@@ -7,9 +7,9 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from itertools import chain
-from operator import attrgetter
+from operator import attrgetter, methodcaller
 from types import MappingProxyType, NoneType
-from typing import Any, Final, TypeVar, get_args, get_origin
+from typing import Any, Final, Literal, TypeVar, get_args, get_origin
 
 from quorum._objects.object_graph import SCALARS, blocks, columns_of, field_names
 from quorum._objects.pydantic_models import is_model
@@ -123,7 +123,7 @@ def _row_classes(annotation: Any) -> list[Any]:
 
 
 def _may_have(kind: Any, attribute: str) -> bool:
-    if kind in (Any, object) or isinstance(kind, TypeVar) or not isinstance(kind, type):
+    if kind in (Any, object, Literal) or isinstance(kind, TypeVar):
         return True
     if attribute in (field_names(kind) or ()) or hasattr(kind, attribute):
         return True
@@ -151,7 +151,7 @@ def values_by_class(roots: Iterator[Any]) -> Iterator[tuple[Any, list[Any]]]:
                 seen.update(map(id, values))
             yield kind, values
             if kind is MappingProxyType:
-                waiting.append(blocks(chain.from_iterable(map(kind.values, values))))
+                waiting.append(blocks(chain.from_iterable(map(methodcaller("values"), values))))
             elif not issubclass(kind, TableBase):
                 waiting.append(chain.from_iterable(map(blocks, columns_of(kind, values))))
 

@@ -13,8 +13,6 @@ from enum import Enum
 from operator import is_
 from typing import Any, Final, TypeAlias
 
-from sortedcontainers import SortedList
-
 from quorum._objects.object_graph import field_names
 from quorumkit._behaviours import SORTED_TABLES
 
@@ -22,6 +20,8 @@ Entries: TypeAlias = Any
 """A `SortedList`, or a sorted `list`. See `entry_of` for its items."""
 
 _ALWAYS_SORTABLE: Final = frozenset({int, str, bytes, bool})
+
+_NO_ORDER: Final = vars(object)["__lt__"]
 
 
 class BadValue(Exception):
@@ -67,9 +67,9 @@ def sort_key(value: Any) -> Any:
         return value if all(map(is_, parts, value)) else parts
     if value is None or _is_nan(value):
         return LOWEST
-    if kind is frozenset:
+    if type(value) is frozenset:
         return tuple(sorted(map(sort_key, value)))
-    if kind.__lt__ is not object.__lt__:
+    if kind.__lt__ is not _NO_ORDER:
         return value
     if isinstance(value, Enum):
         return sort_key(value.value)
@@ -82,10 +82,10 @@ def is_sortable(key: Any) -> bool:
     if type(key) in _ALWAYS_SORTABLE:
         return True
     try:
-        compared = key if isinstance(key, tuple) else sort_key(key)
+        compared: Any = key if isinstance(key, tuple) else sort_key(key)
         if isinstance(compared, tuple):
             return all(map(is_sortable, compared))
-        sorted((compared, compared))
+        _ = compared < compared  # noqa: PLR0124 - only an error matters
     except TypeError:
         return False
     return not _is_nan(key)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, MutableMapping, MutableSequence, MutableSet
 from contextlib import suppress
 from copy import copy
-from functools import cache, cached_property
+from functools import cached_property
 from itertools import product
 from operator import is_
 from types import MappingProxyType
@@ -92,7 +92,7 @@ class _Checker:
         self._is_open = state_type is Any
         self._form = _OpenForm(Any) if self._is_open else TolerantForm(state_type)
         self._annotated = {get_origin(kind) or kind for kind in types_in(state_type)}
-        self._proof_of = cache(self._new_proof)
+        self._proof_of = per_type(self._new_proof)
 
     def proves(self, value: Any, mutable: list[int], depth: int = 0) -> bool:
         """See `Layout.proves`. This is the usual path, and much faster than `restored`."""
@@ -168,7 +168,9 @@ def sealed(value: Any, depth: int = 0) -> Any:
             f"lists, dicts and sets"
         )
     if (names := field_names(kind)) is not None:
-        parts = {name: _sealed_part(f".{name}", getattr(value, name, None), depth) for name in names}
+        parts = {
+            name: _sealed_part(f".{name}", getattr(value, name, None), depth) for name in names
+        }
         return _with_fields(value, parts)
     if isinstance(value, list | tuple):
         members = [_sealed_part("[...]", item, depth) for item in value]

@@ -165,11 +165,15 @@ class Translator:
             return value
         if label_of(value) in (DEQUE, DEFAULTDICT):
             return self._labelled(value, source, target)
-        if value is not None and (rows := _dict_and_table(self._source, source, self._target, target)):
+        if value is not None and (
+            rows := _dict_and_table(self._source, source, self._target, target)
+        ):
             if None in value.values():  # a table has no such rows
                 raise Untranslatable(None)
             return {_ROWS: self._translate(value, source, rows)}
-        if value is not None and (rows := _dict_and_table(self._target, target, self._source, source)):
+        if value is not None and (
+            rows := _dict_and_table(self._target, target, self._source, source)
+        ):
             return self._translate(value[_ROWS], rows, target)
         ours = _match(self._source, source, value) or _UNKNOWN
         theirs = _match(self._target, target, value) or self._record_for(value, source, target)

@@ -49,7 +49,9 @@ def test_a_kept_table_reads_like_a_table_in_a_plain_unit_test():
 
     assert [("ann", "ann"), ("bo", "bo")] == list(kept.items()) == list(dict(kept).items())
     assert (2, True, "bo") == (len(kept), "bo" in kept, next(reversed(kept)))
-    assert {"bo": "bo"} == kept.scan("b") == kept.starting_with("b") == kept.select().page(after="ann")
+    assert (
+        {"bo": "bo"} == kept.scan("b") == kept.starting_with("b") == kept.select().page(after="ann")
+    )
     assert {name for name in vars(Table) if not name.startswith("_")} - {"clear"} <= {*dir(kept)}
 
 

@@ -186,7 +186,10 @@ def scan(key):
 WHOLE_TABLE = [
     Read(rows(lambda table: table), *query(ROW, [], "order by 1, 2")),
     Read(lambda table: [*reversed(table)], *query("team, number", [], "order by 1 desc, 2 desc")),
-    Read(lambda table: [(it.due,) for it in table.values()], *query("due", [], "order by team, number")),
+    Read(
+        lambda table: [(it.due,) for it in table.values()],
+        *query("due", [], "order by team, number"),
+    ),
     Read(lambda table: [(len(table),)], *query("count(*)", [])),
     Read(
         lambda table: [(due,) for due in table.distinct("due")],
@@ -254,7 +257,9 @@ class BesideSqlite(RuleBasedStateMachine):
         for key, ticket in changes:
             self.database.execute("delete from tickets where (team, number) = (?, ?)", key)
             if ticket is not None:
-                self.database.execute("insert into tickets values (?,?,?,?,?,?)", as_sql(key, ticket))
+                self.database.execute(
+                    "insert into tickets values (?,?,?,?,?,?)", as_sql(key, ticket)
+                )
         (self.database.rollback if error else self.database.commit)()
         self.check_watches()
 

@@ -104,7 +104,7 @@ def with_row(annotation, value):
 
     @dataclass
     class One(App):
-        rows: Table[int, annotation] = field(default_factory=Table)
+        rows: Table[int, annotation] = field(default_factory=Table)  # type: ignore[valid-type]
 
     machine = Machine(One())
     assert "" == run(machine, lambda app: app.rows.put(1, value))
@@ -128,7 +128,8 @@ def test_a_table_is_a_mapping_in_key_order():
     assert table == rows == dict(table) == pickle.loads(pickle.dumps(table)) == copy.copy(table)
     assert repr(table) == f"Table({rows})"
     assert ("a", "z") == (table.get(1, "z"), table.get(4, "z"))
-    for view in (lambda it: it, *map(methodcaller, ["keys", "values", "items"])):
+    assert [3, 2, 1] == list(reversed(table))
+    for view in map(methodcaller, ["keys", "values", "items"]):
         assert list(view(table)) == list(view(rows))
         assert list(reversed(view(table))) == list(reversed(view(rows)))
 
@@ -161,6 +162,15 @@ def test_equal_tables_have_equal_digests_snapshots_and_results():
     assert one.result(Nested.fill, [1, 2, 3]) == other.result(Nested.fill, [3, 1, 2])
     assert one.digest_with_trial() == other.digest_with_trial()
     assert one.snapshot() == other.snapshot()
+
+
+def test_a_read_only_container_has_the_digest_of_an_ordinary_one():
+    """In particular a set is sorted, also where no annotation describes it."""
+    row = Job(labels={"b": "", "a": ""}, extra=[set("abcdefgh"), {"a": [1]}])
+    old, new = Machine(App(), as_in_0_6=True), Machine(App())
+    for machine in (old, new):
+        put(machine, 1, row)
+    assert old.state_digest() == new.state_digest()
 
 
 def test_a_page_and_a_count_read_no_other_rows():
@@ -202,7 +212,7 @@ def test_a_meaningless_selection_is_refused(read, error):
         lambda table: table.distinct("stauts"),
         lambda table: len(table.select("stauts", start="a")),
     ],
-    ids=['where', 'distinct', 'select'],
+    ids=["where", "distinct", "select"],
 )
 def test_a_misspelt_attribute_is_an_error_in_an_empty_table(read):
     """The annotation of the field, or of the table itself, tells which attributes rows have."""
@@ -306,7 +316,10 @@ def test_a_unit_test_sees_the_same_refusal():
         (int, HTTPStatus.OK),
         (datetime, datetime(2027, 10, 31, 2, 30, fold=1)),  # noqa: DTZ001
         (datetime, datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=UTC)),
-        (datetime, datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=timezone(timedelta(hours=1), "CET"))),
+        (
+            datetime,
+            datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=timezone(timedelta(hours=1), "CET")),
+        ),
     ],
     ids=count(),
 )
@@ -346,7 +359,7 @@ async def test_a_local_time_in_the_repeated_hour_is_accepted(autojump_clock):
         lambda cart: cart.notes["a"].__setitem__(0, 2),
         lambda cart: cart.codes.add(2),
     ],
-    ids=['append', 'sort', 'dict', 'nested', 'set'],
+    ids=["append", "sort", "dict", "nested", "set"],
 )
 def test_a_stored_row_cannot_be_edited(edit, is_restarted):
     """Neither can the containers that the command has put into it change it later."""
@@ -379,7 +392,8 @@ def test_rows_work_with_other_libraries():
     assert '{"a": [1]}' == json.dumps(cart.notes)
     for made in (copy.deepcopy(cart), pickle.loads(pickle.dumps(cart)), Cart(**dict(cart))):
         made.notes["a"].append(2)
-    for labels in (copy.copy(job.labels), asdict(job)["labels"]):
+    copies: list[Any] = [copy.copy(job.labels), asdict(job)["labels"]]
+    for labels in copies:
         labels["a"] = "c"
     assert ({"a": [1]}, {"a": "b"}) == (cart.notes, replace(job).labels)
 
@@ -410,7 +424,7 @@ def test_a_cached_property_of_a_model_does_not_go_stale():
         lambda app: setattr(app.archive, "jobs", Table({2: Job()})),
         lambda app: setattr(app, "archive", Archive()),
     ],
-    ids=['clear', 'field', 'field of a part', 'part'],
+    ids=["clear", "field", "field of a part", "part"],
 )
 def test_a_failed_command_restores_a_table_that_it_has_replaced(change):
     """That also holds for an inner command, and without a server."""

@@ -50,7 +50,7 @@ def test_digests_keep_the_insertion_order_until_the_switch():
         lambda app: app.jobs.put(2, Job(extra=print)),
         lambda app: app.carts.where("misspelt", 1),
     ],
-    ids=['edit', 'key', 'row', 'attribute'],
+    ids=["edit", "key", "row", "attribute"],
 )
 @pytest.mark.parametrize("restart", ["never", "before", "after"])
 def test_a_command_is_refused_only_after_the_switch(script, restart):
@@ -78,8 +78,13 @@ def test_a_command_has_its_former_result_until_the_switch(script, old, new):
 
 def test_a_replaced_table_is_not_restored_before_the_switch():
     """The servers of 0.6 lose it too."""
+
+    def fail(app):
+        app.jobs = Table()
+        raise ValueError
+
     machine = old_machine(1)
-    assert run(machine, lambda app: (setattr(app, "jobs", Table()), 1 / 0))
+    assert run(machine, fail)
     assert not machine.state.jobs
 
 

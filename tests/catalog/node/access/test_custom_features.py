@@ -57,6 +57,10 @@ class Notes(BaseRegistry):
     def delete(self) -> None:
         self.rows.pop("a")
 
+    @needs()
+    def in_one_row(self) -> Reply[list[Note]]:
+        return reply(Table({1: list(self.rows.values())})[1], index_of("notes"))
+
     def exists(self) -> bool:
         return "a" in self.rows
 
@@ -261,3 +265,13 @@ async def test_report_only_mode_protects_tables_and_built_in_methods(autojump_cl
         ):
             with pytest.raises(PermissionDenied, match="lacks permission 'acl:write'"):
                 await part.read(query)
+
+
+@pytest.mark.long
+async def test_the_read_only_list_of_a_row_is_filtered_too(autojump_clock):
+    """It is a subclass of `list`, and must not bypass `visible_to`."""
+    async with protected() as cluster:
+        agent = cluster.nodes["s1"]
+        await agent.with_token(ROOT).do(Notes.add, Note("a", "secret"))
+        assert [] == (await agent.read(Notes.in_one_row)).value
+        assert [Note("a", "secret")] == (await agent.with_token(ROOT).read(Notes.in_one_row)).value
