@@ -96,6 +96,9 @@ def test_enums_and_folds_are_encoded_as_before_until_the_switch():
     for fold, each in enumerate((machine, other)):
         put(each, 1, Job(extra=datetime(2027, 10, 31, 2, 30, fold=fold)))  # noqa: DTZ001
     assert machine.state_digest() == other.state_digest()
+    row = Job(extra=datetime(2027, 10, 31, 2, 30, fold=1))  # noqa: DTZ001
+    with pytest.raises(TypeError, match="fold=1"):
+        machine.encode_call(("jobs",), machine.find(("jobs",), Table.put), (1, row), {})
 
 
 def test_unsortable_keys_of_0_6_load_and_can_be_removed():

@@ -403,8 +403,8 @@ def test_generic_classes_hold_what_they_are_annotated_with():
         list(shop.state.times.items),
         whole.state.items,
     )
-    with pytest.raises(TypeError, match=r"would arrive as .* instead of .*fold=1"):
-        add.encode(("times",), (("noon", noon[1].replace(fold=1)),), {})
+    with pytest.raises(TypeError, match=r"would arrive as .*tuple, not list"):
+        add.encode(("times",), (list(noon),), {})
 
 
 @pytest.mark.long

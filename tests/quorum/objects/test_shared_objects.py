@@ -189,7 +189,6 @@ def test_an_attribute_that_is_no_field_must_come_back():
         ("tags", frozenset("a")),
         ("job", UrgentJob()),
         ("when", NOON.replace(tzinfo=Seasons())),
-        ("when", NOON.replace(fold=1)),
         ("anything", (1, 2)),
         ("anything", bytearray(b"x")),
     ],
