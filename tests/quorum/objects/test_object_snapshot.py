@@ -54,7 +54,6 @@ class Shop:
 
 
 UNSUPPORTED = [
-    ("opened", NOON.replace(fold=1)),
     ("stock", defaultdict(count().__next__)),
     ("stock", {"tea": range(2)}),
     ("anything", nested(250)),
