@@ -539,7 +539,7 @@ class Replicated(StateMachine, Generic[S]):
         if tables_in(self.state_type):
             # The older release hashes a dict in insertion order, so its successor must keep that.
             paths = () if self.schema is None else self.schema.former_dicts
-            sort_tables(self.state, but=[part_of(self.state, path) for path in paths])
+            sort_tables(self.state, except_at=paths)
         return self.state
 
     def _call_of(

@@ -21,7 +21,7 @@ from collections.abc import (
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum
-from functools import partial
+from functools import partial, reduce
 from operator import is_, itemgetter
 from typing import Any, Final, Generic, TypeVar, final, overload
 
@@ -506,10 +506,14 @@ def seal_tables(root: object) -> None:
         table._replace_all(sealed_rows(table._rows))
 
 
-def sort_tables(root: object, *, but: Iterable[object] = ()) -> None:
-    """Put the rows of each table into key order, so that equal tables have equal encodings."""
+def sort_tables(root: object, *, except_at: Iterable[tuple[str, ...]] = ()) -> None:
+    """Put the rows of each table into key order, so that equal tables have equal encodings.
+
+    `except_at` has the paths of fields whose tables keep their insertion order.
+    """
     if SORTED_TABLES.is_active():
-        skipped = {id(table) for part in but for table in tables_of(part)}
+        parts = (reduce(lambda it, name: getattr(it, name, None), one, root) for one in except_at)
+        skipped = {id(table) for part in parts for table in tables_of(part)}
         for table in tables_of(root):
             if id(table) not in skipped:
                 table._rows = table._in_stored_order()

@@ -21,9 +21,15 @@ from quorum._machine.local_errors import raise_if_local
 from quorum._objects.columns import Columns
 from quorum._objects.custom_types import CUSTOM_TYPES
 from quorum._objects.mismatches import TolerantForm
-from quorum._objects.object_graph import DEPTH_MAX, SCALARS, difference, field_names, keeping_enums
+from quorum._objects.object_graph import SCALARS, difference, field_names, keeping_enums
 from quorum._objects.pydantic_models import is_model
-from quorum._objects.records import field_hint, is_frozen, is_typeddict, types_in
+from quorum._objects.records import (
+    field_hint,
+    is_frozen,
+    is_typeddict,
+    only_stores_fields,
+    types_in,
+)
 from quorum._objects.running import RUNNING
 from quorum._objects.shared_objects import Place, has_identity, replace_at, steps_in
 from quorum._objects.table_fields import ROOT, TableBase, field_of, tables_in, values_by_class
@@ -135,10 +141,10 @@ class _Checker:
             with keeping_enums(self._form.can_name):
                 restored = hooks.typed(cbor2.loads(cbor2.dumps(hooks.plain(value))))
             with keeping_enums(lambda _kind: True):
-                if difference(value, restored, DEPTH_MAX) is None:
+                if difference(value, restored, ROW_DEPTH_MAX) is None:
                     return [value]
             # An enum that a snapshot cannot name becomes its value now, and not at a restart.
-            return [] if difference(value, restored, DEPTH_MAX) else [sealed(restored)]
+            return [] if difference(value, restored, ROW_DEPTH_MAX) else [sealed(restored)]
         except Exception as error:  # noqa: BLE001 - the hooks may raise anything
             raise_if_local(error)
             return []
@@ -157,8 +163,10 @@ def sealed(value: Any, depth: int = 0) -> Any:
         return value
     if depth > ROW_DEPTH_MAX:
         raise BadValue(f"has more than {ROW_DEPTH_MAX} levels, or contains itself")
-    if isinstance(value, dict | MappingProxyType):
-        items = {key: _sealed_part("[...]", item, depth) for key, item in value.items()}
+    if isinstance(value, (dict, MappingProxyType)):
+        items = value
+        if not SCALARS.issuperset(map(type, value.values())):
+            items = {key: _sealed_part("[...]", item, depth) for key, item in value.items()}
         if isinstance(value, dict):
             return read_only(dict, items)
         return value if all(map(is_, items.values(), value.values())) else MappingProxyType(items)
@@ -168,11 +176,8 @@ def sealed(value: Any, depth: int = 0) -> Any:
             f"lists, dicts and sets"
         )
     if (names := field_names(kind)) is not None:
-        parts = {
-            name: _sealed_part(f".{name}", getattr(value, name, None), depth) for name in names
-        }
-        return _with_fields(value, parts)
-    if isinstance(value, list | tuple):
+        return _sealed_record(value, names, depth)
+    if isinstance(value, (list, tuple)):
         members = [_sealed_part("[...]", item, depth) for item in value]
         if kind is list:
             return read_only(list, members)
@@ -188,12 +193,31 @@ def _sealed_part(step: str, part: Any, depth: int) -> Any:
         raise
 
 
-def _with_fields(record: Any, fields: dict[str, Any]) -> Any:
-    changed = {name: one for name, one in fields.items() if one is not getattr(record, name, None)}
-    result = copy(record) if changed else record
-    for name, value in changed.items():
-        object.__setattr__(result, name, value)
+def _sealed_record(record: Any, names: tuple[str, ...], depth: int) -> Any:
+    result = record
+    for name in names:
+        part = getattr(record, name, None)
+        if type(part) not in SCALARS and (new := _sealed_part(f".{name}", part, depth)) is not part:
+            if result is record:
+                result = _copier(type(record))(record)
+            object.__setattr__(result, name, new)
     return result
+
+
+@per_type
+def _copier(kind: Any) -> Callable[[Any], Any]:
+    """Return `copy`, or a faster function for a class that has nothing but its fields."""
+    if is_model(kind) or not only_stores_fields(kind):
+        return copy
+    names = field_names(kind) or ()
+
+    def copy_fields(record: Any) -> Any:
+        result = object.__new__(kind)
+        for name in names:
+            object.__setattr__(result, name, getattr(record, name))
+        return result
+
+    return copy_fields
 
 
 def sealed_rows(rows: dict[Any, Any]) -> dict[Any, Any]:
