@@ -26,7 +26,7 @@ from attrs import Factory, define, frozen
 
 import quorum
 from catalog._callers import ANY_WRITE, MANAGE, UNRESTRICTED, Need, needs, needs_of
-from catalog._registry.calls import announce, caller, registry
+from catalog._registry.calls import announce, caller, now, registry
 from catalog._registry.timers import Timers, end_due
 from catalog.errors import Refusal, Refused
 from quorum.batteries import Selection, Table
@@ -264,6 +264,8 @@ class Holders:
 def _needs_to_keep(holder: Holder) -> tuple[Need, ...]:
     """Return the permissions of the running command, for the renewals of its hold."""
     if not NEEDS_OF_HOLDS.is_active() or holder.id.startswith(_NO_BLOCK):
+        return ()
+    if now() is quorum.NOW:  # a unit test has no caller
         return ()
     if caller() is UNRESTRICTED:  # access control is off, but may be turned on later
         return (ANY_WRITE,)

@@ -10,7 +10,7 @@ from attrs import Factory, define
 
 import quorum
 import quorum.testing
-from catalog import BaseRegistry, KeptTable, Refused
+from catalog import BaseRegistry, Holder, KeptTable, Refused
 from catalog.testing import open_cluster
 from quorum.batteries import Table
 from quorumkit._behaviours import run_at_library_version
@@ -45,6 +45,7 @@ def test_a_kept_table_reads_like_a_table_in_a_plain_unit_test():
     assert run_at_library_version(1, bool, kept)  # as in 0.6
     for name in ("bo", "ann", "cy"):
         registry.offer(name)
+    kept.hold("cy", "cy", Holder("secret"), ttl=5)
     kept.pop("cy")
 
     assert [("ann", "ann"), ("bo", "bo")] == list(kept.items()) == list(dict(kept).items())
