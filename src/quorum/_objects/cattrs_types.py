@@ -74,8 +74,11 @@ from quorum._objects.records import (
     only_stores_fields,
 )
 from quorum._objects.stored_records import record_maker
+from quorum._objects.table_fields import tables_in
 from quorum._objects.tuples import UntypedTuple
 from quorum._objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
+from quorumkit._behaviours import STORED_FOLDS
+from quorumkit._read_only import PLAIN_CLASSES, plain_class
 
 T = TypeVar("T")
 
@@ -83,6 +86,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 _TIMESTAMP_YEARS: Final = range(1700, 2240)
 """The years in which a float has room for the microseconds of a timestamp."""
+
+_FOLD: Final = "[]1"
+"""Ends the text of a time without a `ZoneInfo` in the hour that repeats when summer time ends."""
 
 _RUN_ITEMS: Final = 10_000
 """How many elements of a set are sorted at once. That takes about one time slice of a thread."""
@@ -138,6 +144,10 @@ class Converter(Cbor2Converter):
         self._register(_has_hidden_items, self._named_tuple_hooks)
         self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
         self.register_structure_hook_func(_is_literal, _choice)
+        for kind in PLAIN_CLASSES:
+            self.register_unstructure_hook(kind, lambda value: self.unstructure(value.copy()))
+        self.register_unstructure_hook_factory(_is_table, self.gen_unstructure_attrs_fromdict)
+        self.register_structure_hook_factory(_is_table, self.gen_structure_attrs_fromdict)
 
     def hooks(self, kind: Any, advice: str) -> Hooks:
         """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
@@ -382,7 +392,7 @@ def _sorted(items: Iterable[Any]) -> list[Any]:
 def _plain_list(kind: Any, converter: Any) -> Callable[[Any], Any]:
     """Sort a set that a command has stored in place of a list, or else the digests would differ."""
     items = iterable_unstructure_factory(kind, converter, list)
-    return lambda value: _sorted(items(value)) if value.__class__ is set else items(value)
+    return lambda value: _sorted(items(value)) if plain_class(value) is set else items(value)
 
 
 def _has_unhashable_keys(kind: Any) -> bool:
@@ -411,9 +421,12 @@ def _plain_datetime(moment: datetime) -> float | str:
     """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name.
 
     The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`.
+    Without such a zone, the brackets are empty, and are written only if the `fold` is 1.
     """
     if key := _zone_key(moment):
         return f"{moment.isoformat()} [{key}]{moment.fold}"
+    if moment.fold and STORED_FOLDS.is_active():
+        return f"{moment.isoformat()} {moment.tzname() or ''}{_FOLD}"
     if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
         return moment.timestamp()
     return f"{moment.isoformat()} {moment.tzname() or ''}"
@@ -426,6 +439,8 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     moment = datetime.fromisoformat(text)
     if zone := re.fullmatch(r"\[(.+)]([01])", name):
         return moment.replace(tzinfo=_zone(zone[1]), fold=int(zone[2]))
+    if name.endswith(_FOLD) and STORED_FOLDS.is_active():
+        moment, name = moment.replace(fold=1), name.removesuffix(_FOLD)
     offset = moment.utcoffset()
     if offset is None or (not offset and name == "UTC"):
         return moment
@@ -457,6 +472,13 @@ def _typed_time(plain: Any) -> time:
 def _none(value: Any, _kind: Any) -> None:
     if value is not None:
         raise TypeError(f"expected None, not {value!r:.100}")
+
+
+def _is_table(kind: Any) -> bool:
+    """Return True for a `Table` or a `KeptTable`: a mapping that is stored by its fields."""
+    origin = get_origin(kind) or kind
+    is_mapping = isinstance(origin, type) and issubclass(origin, Mapping)
+    return is_mapping and field_names(origin) is not None and bool(tables_in(origin))
 
 
 def _is_literal(kind: Any) -> bool:

@@ -12,11 +12,11 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import chain, filterfalse, repeat
 from operator import attrgetter, is_, itemgetter
-from types import MappingProxyType
+from types import MappingProxyType, NoneType
 from typing import Any, Final, TypeAlias
 
 import cbor2
-from attrs import frozen
+from attrs import field, frozen
 
 from quorum._objects.column_format import (
     Column,
@@ -31,9 +31,10 @@ from quorum._objects.column_format import (
 from quorum._objects.everyday_values import is_mismatch, label_of
 from quorum._objects.hooks import Hooks
 from quorum._objects.interruptible import Interruptible, dumps
-from quorum._objects.object_graph import are_only_parts, blocks, differ
+from quorum._objects.object_graph import SCALARS, are_only_parts, blocks, differ
 from quorum._objects.pydantic_models import GIVEN, model_maker, required_fields, writes_given
 from quorum._objects.stored_records import record_maker
+from quorumkit._read_only import PLAIN_CLASSES, plain_class
 
 Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
 """Makes records from the values of their fields, with one list for each field."""
@@ -56,6 +57,11 @@ class Layout:
         The list gets the ID of each part that can change, to show which of them occur twice.
         """
         return False
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        """The classes whose values are all proven, apart from strings that are not ASCII."""
+        return frozenset()
 
     def fits(self, _values: list[Any], /) -> bool:
         """Return whether a block of values can have this layout's own kind of column."""
@@ -95,6 +101,10 @@ def _are_all(kind: type, values: list[Any]) -> bool:
     return set(map(type, values)) == {kind}
 
 
+def _are_containers(kind: type, values: list[Any]) -> bool:
+    return {PLAIN_CLASSES.get(one, one) for one in set(map(type, values))} == {kind}
+
+
 # Values without parts.
 
 
@@ -106,6 +116,10 @@ class Atoms(Layout):
 
     def proves(self, value: Any, _seen: list[int]) -> bool:
         return type(value) is self.kind
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        return frozenset({self.kind}) & SCALARS
 
 
 @frozen
@@ -228,7 +242,7 @@ class Unions(Layout):
     """The layouts are made at their first use, because most values need only one of them."""
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        member = self.members.get(type(value))
+        member = self.members.get(plain_class(value))
         return member is not None and member().proves(value, seen)
 
 
@@ -240,6 +254,10 @@ class Optionals(Layout):
 
     def proves(self, value: Any, seen: list[int]) -> bool:
         return value is None or self.inner.proves(value, seen)
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        return self.inner.scalars | {NoneType}
 
     def fits(self, values: list[Any]) -> bool:
         present = [one for one in values if one is not None]
@@ -266,12 +284,14 @@ class Lists(Layout):
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        if self.kind is list:
+        if (kind := type(value)) is list:
             seen.append(id(value))
-        return type(value) is self.kind and all(map(self.items.proves, value, repeat(seen)))
+        if kind is not self.kind and plain_class(value) is not self.kind:
+            return False
+        return not value or all(map(self.items.proves, value, repeat(seen)))
 
     def fits(self, values: list[Any]) -> bool:
-        return _are_all(self.kind, values)
+        return _are_containers(self.kind, values)
 
     def _split(self, values: list[Any], *, verify: bool) -> Column:
         return ["lists", _lengths(values), _pack_items(self.items, values, verify=verify)]
@@ -290,9 +310,9 @@ class Sets(Layout):
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        if self.kind is set:
+        if type(value) is set:
             seen.append(id(value))
-        if type(value) is not self.kind or not _is_safe_key(self.items):
+        if plain_class(value) is not self.kind or not _is_safe_key(self.items):
             return False
         return all(map(self.items.proves, value, repeat(seen)))
 
@@ -306,18 +326,19 @@ class Dicts(Layout):
     items: Layout
 
     def proves(self, value: Any, seen: list[int]) -> bool:
-        if self.kind is dict:
+        if (kind := type(value)) is dict:
             seen.append(id(value))
-        return (
-            type(value) is self.kind
-            and _is_safe_key(self.keys)
+        if kind is not self.kind and plain_class(value) is not self.kind:
+            return False
+        return not value or (
+            _is_safe_key(self.keys)
             and not (len(value) == 1 and (label_of(dict(value)) or is_mismatch(value)))
             and all(map(self.keys.proves, value, repeat(seen)))
             and all(map(self.items.proves, value.values(), repeat(seen)))
         )
 
     def fits(self, values: list[Any]) -> bool:
-        return _are_all(self.kind, values)
+        return _are_containers(self.kind, values)
 
     def _split(self, values: list[Any], *, verify: bool) -> Column:
         keys = _pack_items(self.keys, values, verify=verify)
@@ -397,16 +418,26 @@ class _Fields(Layout):
     has_identity: bool
     is_simple: bool
     """False if the class runs code of its own when an object is restored, which proves nothing."""
+    may_have_extras: bool
+    """True if a proof must look for attributes that are no fields."""
+    _proofs: Sequence[tuple[str, frozenset[type], Callable[..., bool]]] = field(init=False)
+
+    @_proofs.default
+    def _proofs_of_fields(self) -> Any:
+        return [(name, layout.scalars, layout.proves) for name, layout in self.fields.items()]
 
     def proves(self, value: Any, seen: list[int]) -> bool:
         if type(value) is not self.kind or not self.is_simple:
             return False
         if self.has_identity:
             seen.append(id(value))
-        for name, layout in self.fields.items():
-            if not layout.proves(getattr(value, name, ...), seen):
+        for name, scalars, proves in self._proofs:
+            part: Any = getattr(value, name, ...)
+            if (kind := type(part)) in scalars and (kind is not str or part.isascii()):
+                continue  # most fields end here, without a call
+            if not proves(part, seen):
                 return False
-        return not hasattr(value, "__dict__") or vars(value).keys() <= self.fields.keys()
+        return not self.may_have_extras or vars(value).keys() <= self.fields.keys()
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values)

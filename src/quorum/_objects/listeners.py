@@ -17,7 +17,8 @@ from quorum._objects.commands import Path
 from quorum._objects.immutable import IMMUTABLE_TYPES
 from quorum._objects.object_graph import field_names, has_more_values
 from quorum._objects.records import is_frozen
-from quorum._objects.table import outside_tables, tables_in
+from quorum._objects.table import outside_tables
+from quorum._objects.table_fields import tables_in
 from quorum._objects.topics import APPLICATION, EVERYTHING, TRACKED, Topic
 
 TOPICS_MAX: Final = 50_000
