@@ -50,6 +50,7 @@ from quorum.program import add_application, load_object, run_program
 from quorumkit._addresses import WILDCARDS, format_address, parse_address
 from quorumkit._bridge.user_functions import UserLoop, in_thread, is_async
 from quorumkit._collector import short_collections
+from quorumkit._durable_files import fixed_path
 from quorumkit._nursery import background_tasks
 from quorumkit._secret import FILE_VARIABLE, VARIABLE
 from quorumkit._settings import from_table
@@ -103,13 +104,12 @@ def _tell_application(agent: Agent, config: AgentConfig) -> None:
     host, port = parse_address(config.bind)
     address = format_address(("127.0.0.1" if host in WILDCARDS else host, port))
     os.environ["QUORUM_SERVERS"] = address if port else agent.address
-    for variable, other, value in (
-        (VARIABLE, FILE_VARIABLE, config.secret),
-        (FILE_VARIABLE, VARIABLE, config.secret_file),
-    ):
-        if value is not None:
-            os.environ[variable] = str(value)
-            os.environ.pop(other, None)
+    if config.secret is not None:
+        os.environ[VARIABLE] = config.secret
+        os.environ.pop(FILE_VARIABLE, None)
+    elif file := config.secret_file or os.environ.get(FILE_VARIABLE):
+        os.environ[FILE_VARIABLE] = str(fixed_path(file))  # the application may change directory
+        os.environ.pop(VARIABLE, None)
 
 
 def _load_registry(options: Namespace) -> BaseRegistry:

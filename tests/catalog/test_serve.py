@@ -85,6 +85,19 @@ def test_a_registry_runs_with_its_application_settings_and_leader_work(serve, tm
 
 @pytest.mark.long
 @needs_signals
+def test_the_application_finds_a_secret_whose_variable_has_a_relative_path(
+    serve, tmp_path, monkeypatch
+):
+    """The tutorial sets it that way, and gunicorn has `--chdir`."""
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_text(new_secret())
+    monkeypatch.setenv("QUORUM_SECRET_FILE", "key")
+    code = "import catalog.blocking; os.chdir('/'); catalog.blocking.connect().open()"
+    assert result(serve(client(code))) == ("", 0)
+
+
+@pytest.mark.long
+@needs_signals
 def test_a_signal_stops_a_server_that_waits_for_the_others(serve):
     """Its application never starts."""
     line = f"--bootstrap-expect 3 --join 127.0.0.1:{free_ports(1)[0]} -- echo started"
