@@ -14,7 +14,8 @@ Three machines share a secret; see `quorum secret`. Their commands differ only i
         --bootstrap-expect 3 --bind 10.0.0.2:8300 --join 10.0.0.1:8300,10.0.0.2:8300,10.0.0.3:8300
 
 The file --config can have all fields of `AgentConfig`, with tables such as [acl]. Options replace
-its settings. --http answers once the server has founded or joined its cluster.
+its settings. Unlike `quorum serve`, this command ignores QUORUM_NAME, QUORUM_LISTEN and
+QUORUM_JOIN. --http answers once the server has founded or joined its cluster.
 """
 
 from __future__ import annotations
@@ -35,10 +36,11 @@ from threading import Thread
 from typing import Any, Final, cast
 
 import trio
-from attrs import asdict, fields
+from attrs import asdict, evolve, fields
 
 import quorum
 from catalog._agent import Agent, LeaderWork
+from catalog._cluster.data_directory import stored_name
 from catalog._config.agent import AgentConfig, is_loopback
 from catalog._facades import adapt_argument
 from catalog._registry.base import BaseRegistry
@@ -134,13 +136,15 @@ def _load_config(options: Namespace) -> AgentConfig:
             found[name] = from_table(type(usual), kept | found[name], name, error=ConfigError)
     host, _, port = str(found.get("bind", defaults.bind)).rpartition(":")
     is_alone = "join" not in found and is_loopback(host.strip("[]"))
-    found = {
+    usual_settings = {
         "name": f"{socket.gethostname()}-{port}",
         "server": True,
         "retry_join": JOIN_SECONDS,
         "bootstrap_expect": int(is_alone),
-    } | found
-    config: AgentConfig = from_table(AgentConfig, found, "the settings", error=ConfigError)
+    }
+    config: AgentConfig = from_table(
+        AgentConfig, usual_settings | found, "the settings", error=ConfigError
+    )
     if not config.server or config.data_dir is None:
         raise ConfigError("this command runs a server: give it --data-dir, and leave `server` out")
     if (config.data_dir / "applied").exists():
@@ -148,6 +152,8 @@ def _load_config(options: Namespace) -> AgentConfig:
             f"{config.data_dir} has the data of `quorum serve`, which a registry cannot read: "
             f"give this server an empty directory"
         )
+    if "name" not in found and (name := stored_name(config.data_dir)):
+        return evolve(config, name=name)  # each new container has another host name
     return config
 
 
@@ -190,7 +196,7 @@ def _parser() -> ArgumentParser:
     add = serving.add_argument
     add("registry", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
     add("--data-dir", help="this server's own directory")
-    add("--name", help="unique in the cluster; by default the host name and the port")
+    add("--name", help="unique in the cluster; by default the stored name, or else HOSTNAME-PORT")
     add("--bind", "--listen", metavar="HOST:PORT", help="TCP and UDP; by default 127.0.0.1:8300")
     add("--advertise", metavar="HOST:PORT", help="where others reach this server, if not at --bind")
     add("--join", action="append", metavar="HOST:PORT,...", help="servers of the cluster")

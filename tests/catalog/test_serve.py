@@ -98,6 +98,14 @@ def test_the_application_finds_a_secret_whose_variable_has_a_relative_path(
 
 @pytest.mark.long
 @needs_signals
+def test_a_server_without_a_name_keeps_the_stored_one(serve):
+    """The default has the host name, which changes with each container, and on a new machine."""
+    assert result(serve("--name former-host-8300 -- true")) == ("", 0)
+    assert result(serve("-- echo ready")) == ("ready\n", 0)
+
+
+@pytest.mark.long
+@needs_signals
 def test_a_signal_stops_a_server_that_waits_for_the_others(serve):
     """Its application never starts."""
     line = f"--bootstrap-expect 3 --join 127.0.0.1:{free_ports(1)[0]} -- echo started"

@@ -126,6 +126,12 @@ async def open_data_directory(
         yield home
 
 
+def stored_name(directory: Path) -> str | None:
+    """Return the name of the server that has used this directory, if any."""
+    state = _file(directory).load()
+    return None if state is None else state.name
+
+
 def _file(directory: Path) -> SavedFile[BootstrapState]:
     return SavedFile(directory, RECORD, BootstrapState, REMEDY)
 
