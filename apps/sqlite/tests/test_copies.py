@@ -45,13 +45,15 @@ def moments(tmp_path_factory):
         wait_until(lambda: list(top.glob("live/snapshot-*[0-9]")))
         db.execute("CREATE TABLE later (item)")
     shutil.copytree(top / "live", top / "3", ignore=WITHOUT_SOCKETS)
+    # rsync lists the files first, so it misses a snapshot that replaces another one meanwhile.
+    shutil.copytree(top / "3", top / "4", ignore=shutil.ignore_patterns("snapshot-*"))
     return top
 
 
 @pytest.mark.parametrize(
     ("journal", "state", "orders"),
-    [("1", "2", {2}), ("1", "3", {3}), ("3", "2", {2, 3})],
-    ids=["later redo log", "later checkpoint", "earlier checkpoint"],
+    [("1", "2", {2}), ("1", "3", {3}), ("3", "2", {2, 3}), ("4", "3", {3}), ("4", "2", {2, 3})],
+    ids=["later redo log", "later checkpoint", "earlier checkpoint", "no snapshot", "both"],
 )
 def test_the_recommended_recovery_rescues_a_copy(
     moments, tmp_path, caplog, *, journal, state, orders

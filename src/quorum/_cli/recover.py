@@ -38,6 +38,7 @@ from quorum._core.effects import Persist
 from quorum._core.events import Recovered
 from quorum._core.log import Log
 from quorum._core.messages import Index, Members
+from quorum._trio.machine_host import CHECKPOINT
 from quorum._trio.recovery import begin_recovery
 from quorum.errors import CorruptJournal, QuorumError, StorageError
 from quorum.storage._disk import Disk, RealDisk
@@ -62,6 +63,8 @@ class Plan:
     layout: Layout
     found: Recovered
     order: Persist
+    is_cut: bool = False
+    """True if the journal breaks off, and its damaged end is dropped."""
 
 
 def examine(
@@ -76,15 +79,15 @@ def examine(
         raise StorageError(f"a server runs on {directory}: stop it first") from None
     try:
         owner = _owner(directory, disk)
-        layout = Layout(directory, owner.node, owner.cluster)
+        layout, is_cut = Layout(directory, owner.node, owner.cluster), False
         try:
             found = JournalFiles(layout, Outline(), disk).check()
-        except CorruptJournal:
-            layout = evolve(layout, accepts_copy=True)
+        except CorruptJournal as error:
+            layout, is_cut = evolve(layout, accepts_copy=True), error.file.startswith("journal-")
             found = JournalFiles(layout, Outline(), disk).check()
     finally:
         lock.close()
-    return Plan(layout, found, begin_recovery(found, owner.node, members, first_index))
+    return Plan(layout, found, begin_recovery(found, owner.node, members, first_index), is_cut)
 
 
 def describe(plan: Plan) -> Iterator[str]:
@@ -109,7 +112,7 @@ def describe(plan: Plan) -> Iterator[str]:
     yield "  whatever replaced entries of this log in a later term. That cannot be seen from here."
     yield "  If another survivor's last entry has a higher term, or the same and a higher index,"
     yield "  recover that one instead."
-    if plan.layout.accepts_copy:
+    if plan.is_cut:
         yield f"Also lost: whatever this server had after entry {last}. Its journal breaks off"
         yield "  there, because it was copied while the server ran, or is damaged."
     yield f"Never start again on their old disks: {', '.join(others) or 'nobody else'}."
@@ -143,6 +146,8 @@ def perform(plan: Plan, *, disk: Disk) -> None:
     try:
         if found != plan.found:
             raise StorageError("the journal has changed meanwhile")
+        if found.mark.index and not files.has_snapshot(found.mark):
+            files.save_snapshot(found.mark, [CHECKPOINT])  # the machine's own files have the state
         files.persist([plan.order])
     finally:
         files.close()

@@ -50,7 +50,14 @@ from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.storage._disk import Disk, File, Lock
 from quorum.storage._record_bodies import Opening, pack_opening, pack_trim, pack_write, unpack_body
 from quorum.storage._record_format import FRAME_SIZE, ChainEnd, pack_record, read_record
-from quorum.storage._recovery import Recovery, Segment, SegmentSummary, corrupt, recover
+from quorum.storage._recovery import (
+    Recovery,
+    Segment,
+    SegmentSummary,
+    corrupt,
+    how_to_rescue_copy,
+    recover,
+)
 from quorum.storage._replay import Outline
 from quorum.storage._reserve import Reserve
 from quorum.storage._segment_writer import NO_SPACE, SegmentWriter
@@ -107,7 +114,8 @@ class Layout:
     segment_bytes: int = SEGMENT_BYTES
     fill_bytes: int = FILL_BYTES
     accepts_copy: bool = False
-    """Drop the damaged end of a journal that was copied while it grew; only for a recovery."""
+    """Accept what a copy of a running server may lack: the end of the journal, and the snapshot of
+    a machine on disk. This is only for a recovery."""
 
 
 def segment_name(number: int) -> str:
@@ -305,9 +313,13 @@ class JournalFiles:
     def check(self) -> Recovered:
         """Look for damage, also in the active snapshot, and return the state. Change nothing."""
         _, recovered = self._read()
-        if recovered.mark.index > 0:
+        if recovered.mark.index > 0 and self.has_snapshot(recovered.mark):  # see `accepts_copy`
             self.open_snapshot(recovered.mark).close()
         return recovered
+
+    def has_snapshot(self, mark: SnapshotMark) -> bool:
+        """Return whether the directory has a file for this snapshot."""
+        return snapshot_name(mark) in self._disk.names(self._layout.directory)
 
     # The record of the applied entries.
 
@@ -360,12 +372,19 @@ class JournalFiles:
         except ValueError as error:
             raise corrupt(place, 0, str(error), directory=place) from error
         if recovered.mark.index > 0:
-            name = snapshot_name(recovered.mark)
-            if name not in names:
-                raise corrupt(name, 0, "the active snapshot is missing", directory=place)
-            with closing(disk.open(layout.directory / name)) as source:
-                check_snapshot_format(name, source)
+            self._check_active_snapshot(snapshot_name(recovered.mark), names)
         return recovery, recovered
+
+    def _check_active_snapshot(self, name: str, names: Sequence[str]) -> None:
+        """Refuse a missing one. A machine on disk can be recovered from its own files instead."""
+        layout, has_state = self._layout, STATE_FOLDER in names
+        if name in names:
+            with closing(self._disk.open(layout.directory / name)) as source:
+                check_snapshot_format(name, source)
+        elif not (has_state and layout.accepts_copy):
+            place = str(layout.directory)
+            advice = how_to_rescue_copy(place, layout.node) if has_state else ""
+            raise corrupt(name, 0, "the active snapshot is missing", directory=place, advice=advice)
 
     def _check_founding(self, founded: Members, recovered: Recovered) -> None:
         """Refuse to bootstrap a cluster a second time; addresses may have changed."""

@@ -104,13 +104,14 @@ def recover(
             return recovery
         intact = recovery.replay.outline.last if recovery.segments else None
         damage = error.file, error.offset, error.what
-        advice = _how_to_rescue_copy(directory, node) if recovery.may_be_copy else ""
+        advice = how_to_rescue_copy(directory, node) if recovery.may_be_copy else ""
         refusal = corrupt(*damage, intact=intact, directory=directory, advice=advice)
         raise refusal from error.__cause__
     return recovery
 
 
-def _how_to_rescue_copy(directory: str, node: NodeId) -> str:
+def how_to_rescue_copy(directory: str, node: NodeId) -> str:
+    """Return the advice for damage that a copy of a running server can have."""
     return (
         f"If this is a file-level copy of a running server, and the best one that is left, make "
         f"it a new cluster with `quorum recover {directory} --members {node} --yes`"
