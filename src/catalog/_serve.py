@@ -152,8 +152,8 @@ def _load_config(options: Namespace) -> AgentConfig:
             f"{config.data_dir} has the data of `quorum serve`, which a registry cannot read: "
             f"give this server an empty directory"
         )
-    if "name" not in found and (name := stored_name(config.data_dir)):
-        return evolve(config, name=name)  # each new container has another host name
+    if "name" not in found and (stored := stored_name(config.data_dir)):
+        return evolve(config, name=stored)  # each new container has another host name
     return config
 
 
