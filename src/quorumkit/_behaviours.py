@@ -88,7 +88,7 @@ STORED_ENUMS: Final = Behaviour(since=2)
 NEWER_BACKUPS: Final = Behaviour(since=2)
 """A command can load a backup of library version 2, as the agent's restore does. 0.6 refuses it."""
 
-# The registry: access control.
+# The registry.
 
 FILTERED_COLLECTIONS: Final = Behaviour(since=2)
 """In a command, `Caller.visible` filters any collection. Before, only a tuple, list or dict."""
@@ -102,7 +102,3 @@ COPIED_TOKENS_CAN_CHANGE: Final = Behaviour(since=2)
 RESTORES_KEEP_PROTECTION: Final = Behaviour(since=2)
 """A restore keeps the bootstrap closed, and keeps the tokens if the backup has none or the data
 centre is a secondary. Before, it kept only the mode."""
-
-# The registry: services, keys, sessions and kept rows.
-
-# Other batteries.
