@@ -220,6 +220,10 @@ class AccessServer:
         elif split_id(cluster_id)[1] and written_in != cluster_id:
             # A backup or a recovery may have brought back a mode that was tightened since.
             wanted = _stricter(present, configured)
+        has_no_copy = await tokens.read(_awaits_first_copy)
+        if has_no_copy and (named := self._config.acl.primary_datacenter):
+            # After a wrong name, no management token would ever arrive to correct it with.
+            wanted = evolve(wanted, primary_datacenter="" if named == datacenter else named)
         mode = mode_of(wanted, datacenter)
         if wanted.enabled and (wanted != present or mode != stored):
             await tokens.do(Tokens.set_mode, mode, None if mode.primary else self._initial_token())

@@ -106,6 +106,21 @@ async def test_a_management_call_changes_the_mode_of_all_agents(autojump_clock, 
             assert set() == await open_agents(cluster)
 
 
+async def test_a_wrong_primary_is_corrected_in_the_file_until_a_token_is_copied(
+    autojump_clock, acl
+):
+    """The command needs a management token, which such a data centre would never get."""
+    wrong = evolve(acl, primary_datacenter="misspelt")
+    async with open_cluster(servers=1, clients=0, configure=only("s1", wrong)) as cluster:
+        await trio.sleep(3)
+        for named, primary in (("", "misspelt"), ("west", "west"), ("dc1", ""), ("west", "")):
+            await restart(cluster, "s1", evolve(acl, primary_datacenter=named))
+            assert set() == await open_agents(cluster)
+            found = await cluster.nodes["s1"].read(Tokens.enforcement)
+            assert evolve(ENFORCED, primary_datacenter=primary) == found
+        await cluster.nodes["s1"].with_token(ROOT).put("a", b"")
+
+
 async def test_an_agent_with_a_table_works_in_a_cluster_without(autojump_clock, acl):
     """In 0.6 it refused every call."""
     async with open_cluster(servers=1, configure=only("c1", acl)) as cluster:
