@@ -139,6 +139,22 @@ async def test_an_agent_that_cannot_ask_the_servers_serves_nobody(autojump_clock
 
 
 @pytest.mark.long
+async def test_an_agent_that_joins_during_an_outage_serves_nobody(agent, agents, eventually):
+    """It has no table and has never met a server, but could change the others' gossip keys."""
+    client = await agents.start("c1", join=[agent.address])
+    assert not await serves_strangers(client)
+
+    async def has_no_server() -> bool:
+        return not client.node.agents.servers
+
+    await agents.crash("n1")
+    await eventually(has_no_server)
+    new = await agents.start("c2", join=[client.address], hold=0.1)
+    with pytest.raises(Unavailable):
+        await new.call(AgentStatus.inspect)
+
+
+@pytest.mark.long
 async def test_an_agent_remembers_the_mode_through_an_outage_and_a_restart(
     agent, agents, tmp_path, eventually
 ):
