@@ -275,8 +275,8 @@ async def mode(
 
     Args:
         default_policy: The decision when no rule matches.
-        primary: The data centre that manages the tokens. This one's own name promotes it; any
-            other name replaces its tokens with a copy of that one's.
+        primary: The data centre that manages the tokens. This one's own name promotes it. If the
+            new primary shares no token with this one, copying waits for `accept-primary`.
 
     """
     changes: dict[str, Any] = {}
