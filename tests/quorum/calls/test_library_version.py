@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
 import cbor2
@@ -12,6 +13,7 @@ from attrs import Factory, define
 import quorum
 from quorum import NOW, Moment, command, migration
 from quorum.backup import Backup
+from quorum.batteries import Table
 from quorum.errors import MachineTooOld, UnsupportedFormat
 from quorum.lowlevel import Replicated, encode
 from quorumkit import _behaviours
@@ -50,6 +52,20 @@ class Migrating(Witness):
 class Wider(Witness):
     """Another release. While it runs beside `Witness`, the cluster activates neither."""
 
+    unused: int = 0
+
+
+@define
+class Labels:
+    rows: Table[str, Mapping[str, str]] = Factory(Table)
+
+    @command
+    def add(self, name: str) -> None:
+        self.rows.put(name, {"name": name})
+
+
+@define
+class WiderLabels(Labels):
     unused: int = 0
 
 
@@ -133,6 +149,20 @@ async def test_a_command_cannot_load_a_backup_of_a_later_version(cluster, tmp_pa
         run_at_library_version(1, Backup.from_bytes, data)
     with pytest.raises(MachineTooOld):  # a client of 0.6 saves any state in the older format
         run_at_library_version(1, backup.load, Witness())
+
+
+async def test_an_older_backup_is_loaded_with_read_only_rows(cluster, tmp_path):
+    """A restart makes them read-only, so an edit would otherwise fail only on some servers."""
+    await cluster.start(WiderLabels, "cem")
+    ann = await cluster.start(Labels, "ann", "bob")
+    await ann.do(Labels.add, "web")
+    await ann.server.backup(tmp_path / "backup")
+    backup = Backup.from_bytes((tmp_path / "backup").read_bytes())
+
+    run_at_library_version(1, backup.load, Labels())  # so it is an older one
+    row = backup.load(Labels()).rows["web"]
+    with pytest.raises(TypeError, match="read-only"):
+        row["name"] = "db"  # type: ignore[index]
 
 
 def test_each_behaviour_is_listed_in_one_file_and_used():
