@@ -15,9 +15,8 @@ from quorumkit._behaviours import CHECKED_ROWS
 def _read_only_class(base: Any, mutators: str) -> type:
     def refusing(mutate: Callable[..., Any]) -> Callable[..., Any]:
         def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-            if (
-                not CHECKED_ROWS.is_active()
-            ):  # an initial state is built before its version is known
+            # An initial state is built, and its rows are sealed, before its version is known.
+            if not CHECKED_ROWS.is_active():
                 return mutate(self, *args, **kwargs)
             raise TypeError(
                 f"this {base.__name__} belongs to a row of a table, so it is read-only: change a "

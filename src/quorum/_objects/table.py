@@ -237,7 +237,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
     __hash__ = None  # type: ignore[assignment]
 
     def __repr__(self) -> str:
-        return f"Table({self._in_stored_order()!r})"
+        name = "" if MAPPING_TABLES.is_active() else "_rows="  # a command may store this text
+        return f"Table({name}{self._in_stored_order()!r})"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (self._in_stored_order(),)

@@ -165,6 +165,11 @@ async def test_an_older_backup_is_loaded_with_read_only_rows(cluster, tmp_path):
         row["name"] = "db"  # type: ignore[index]
 
 
+def test_a_table_has_its_former_repr_until_the_version_rises():
+    assert "Table(_rows={'a': 1})" == run_at_library_version(1, repr, Table({"a": 1}))
+    assert "Table({'a': 1})" == repr(Table({"a": 1}))
+
+
 def test_each_behaviour_is_listed_in_one_file_and_used():
     """The library uses no `@migration`, whose counter belongs to the application."""
     root, listing = Path(quorum.__file__).parents[2], Path(_behaviours.__file__)
