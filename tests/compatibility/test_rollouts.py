@@ -131,7 +131,7 @@ def shop_of(make: Any, base: Any, mail: str, credit: str) -> tuple[Any, Any]:
         user = former_fields(mail=mail, credit=credit)(user)
 
     @attrs.define
-    class Shop(base):
+    class Shop(base):  # type: ignore[misc]
         users: Table[str, user] = attrs.Factory(Table)
 
         @command
@@ -141,6 +141,9 @@ def shop_of(make: Any, base: Any, mail: str, credit: str) -> tuple[Any, Any]:
 
         def copies(self, count: int) -> list[user | None]:
             return [self.users.get("eva")] * count
+
+        def everyone(self) -> list[user]:
+            return list(self.users.values())
 
     return Shop, user
 
@@ -164,6 +167,24 @@ async def test_clients_of_both_releases_read_renamed_fields(tmp_path, make):
     ):
         await check_renamed(client, old, old_user(name="eva", mail="e@example.com", credit=70))
         await check_renamed(client, new, new_user(name="eva", email="e@example.com", balance=71))
+
+
+async def test_an_old_client_reads_renamed_fields_in_changed_rows(tmp_path):
+    """After the first result of a watch or a large read, the server sends only the changed rows."""
+    old, old_user = shop_of(attrs_row, object, "mail", "credit")
+    new, _ = shop_of(attrs_row, object, "email", "balance")
+    users = [old_user(name=f"{n:03}", mail="e@example.com", credit=n) for n in range(103)]
+    (address,) = (f"127.0.0.1:{port}" for port in quorumkit.free_ports(1))
+    async with (
+        quorum.serve(new(), directory=tmp_path, listen=address),
+        quorum.connect([address]) as client,
+    ):
+        for user in users[:100]:
+            await client.do(old.store, user)
+        watch = client.watch(old.everyone)
+        for count in range(101, 104):
+            await client.do(old.store, users[count - 1])
+            assert users[:count] == await anext(watch) == await client.read(old.everyone)
 
 
 async def test_an_old_client_agent_reads_renamed_fields(autojump_clock):
