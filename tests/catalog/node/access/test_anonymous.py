@@ -72,7 +72,12 @@ def calls_of(part: Any, listed: list[Case]) -> Iterator[Case]:
         found = [one for one in listed if one.method is method]
         assert found or not hasattr(method, "needs"), f"{method.__qualname__} needs a case"
         hints, parameters = get_type_hints(method), inspect.signature(method).parameters.values()
-        required = [one.name for one in parameters if one.default is one.empty][1:]
+        # A client cannot send a default that is only a marker, as `Table.select` has one.
+        required = [
+            one.name
+            for one in parameters
+            if one.default is one.empty or type(one.default) is object
+        ][1:]
         yield from found or [Case(method, (), {x: made_up(hints[x], variables) for x in required})]
 
 
