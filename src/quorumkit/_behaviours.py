@@ -76,8 +76,8 @@ RESTORED_TABLES: Final = Behaviour(since=2)
 """A failed command gets back the tables that it has replaced by an assignment."""
 
 MAPPING_TABLES: Final = Behaviour(since=2)
-"""`reversed`, `==` and `bool` treat a `Table` or a `KeptTable` as a mapping, and an empty table
-refuses an attribute that its rows cannot have."""
+"""`reversed`, `==` and `bool` treat a `Table` or a `KeptTable` as a mapping, an empty table refuses
+an attribute that its rows cannot have, and an index lists a row under each item of a list."""
 
 STORED_FOLDS: Final = Behaviour(since=2)
 """The encoding of a `datetime` keeps its `fold`, also without a `ZoneInfo`."""

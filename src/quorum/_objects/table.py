@@ -124,8 +124,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
     def where(self, attribute: str, value: Any, limit: int | None = None) -> dict[K, V]:
         """Return the rows in which a field or a property has this value, sorted by their keys.
 
-        If the attribute is a set, the row is found by each of its members. The first call for an
-        attribute reads all rows to build an index, and later ones read only their results.
+        If the attribute is a set or a list, the row is found by each of its members. The first call
+        for an attribute reads all rows to build an index, and later ones read only their results.
         With a `limit`, at most that many rows are returned. See `select` for pages and counts.
         """
         entries = self._entries_with(attribute, value)

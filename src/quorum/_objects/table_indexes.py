@@ -18,7 +18,7 @@ from sortedcontainers import SortedList
 from quorum._machine.local_errors import raise_if_local
 from quorum._objects.table_order import Entries, entry_of, key_of, sort_key, unsortable_key
 from quorum._objects.topics import EVERYTHING, announce
-from quorumkit._behaviours import SORTED_TABLES
+from quorumkit._behaviours import MAPPING_TABLES, SORTED_TABLES
 
 T = TypeVar("T")
 
@@ -202,6 +202,8 @@ def values_of(row: object, attribute: str) -> AbstractSet[Hashable]:
     if row is None:
         return _NO_VALUES
     value = getattr(row, attribute)
+    if isinstance(value, list) and MAPPING_TABLES.is_active():
+        return set(value)
     return value if isinstance(value, (set, frozenset)) else {value}
 
 

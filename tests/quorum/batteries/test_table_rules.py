@@ -173,6 +173,16 @@ def test_a_read_only_container_has_the_digest_of_an_ordinary_one():
     assert old.state_digest() == new.state_digest()
 
 
+def test_a_row_is_found_by_each_item_of_a_list():
+    """`tags: list[str]` is the usual field of a pydantic model."""
+    table = Table({1: Cart(items=["tea", "milk", "tea"]), 2: Cart(items=["tea"])})
+    assert [1, 2] == list(table.where("items", "tea"))
+
+    table.put(1, Cart(items=["milk", "rice"]))
+    assert [2] == list(table.select("items", "tea").page())
+    assert ["milk", "rice", "tea"] == table.distinct("items")
+
+
 def test_a_page_and_a_count_read_no_other_rows():
     """Once the index exists, a page compares only a few keys."""
     comparisons = []

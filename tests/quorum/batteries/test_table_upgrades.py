@@ -66,6 +66,7 @@ def test_a_command_is_refused_only_after_the_switch(script, restart):
     [
         (lambda app: next(reversed(Table({0: "a"}))), "a", "0"),
         (lambda app: app.carts == {}, "False", "True"),
+        (lambda app: len(Table({1: Job(extra=["a"])}).where("extra", "a")), "TypeError", "1"),
         (lambda app: len(Table(dict.fromkeys(Colour, 1)).scan()), "TypeError", "2"),
     ],
 )
