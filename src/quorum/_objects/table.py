@@ -79,7 +79,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
     _rows: dict[K, V] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        if self._rows and CHECKED_ROWS.is_active() and not _IS_LOADING.get():
+        if CHECKED_ROWS.is_active() and not _IS_LOADING.get():
             given, self._rows = self._rows, {}
             for key, row in given.items():
                 self._put(key, row)

@@ -134,6 +134,15 @@ def test_a_table_is_a_mapping_in_key_order():
         assert list(reversed(view(table))) == list(reversed(view(rows)))
 
 
+@pytest.mark.parametrize("source", [{}, {1: "a"}, Table(), Table({1: "a"})])
+def test_a_table_copies_the_mapping_that_it_is_made_from(source):
+    """An empty one is no exception, or else two tables could share their rows."""
+    table = Table(source)
+    table.put(2, "b")
+    assert 2 in table
+    assert 2 not in source
+
+
 def test_a_loop_sees_the_rows_from_its_beginning():
     """So it may write to the table."""
     table, seen = Table({1: "a", 2: "b", 3: "c"}), []
