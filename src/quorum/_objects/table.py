@@ -31,7 +31,7 @@ from quorum._objects.commands import command
 from quorum._objects.object_graph import field_names
 from quorum._objects.running import RUNNING
 from quorum._objects.table_fields import TableBase, check_attribute, field_of, tables_of
-from quorum._objects.table_indexes import Indexes, values_of
+from quorum._objects.table_indexes import Indexes, StableIterator, values_of
 from quorum._objects.table_order import (
     LOWEST,
     After,
@@ -217,13 +217,13 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         return key in self._rows
 
     def __iter__(self) -> Iterator[K]:
-        return self._iterate(iter, key_of)
+        return self._iterate(key_of)
 
     def __reversed__(self) -> Iterator[K]:
         if RUNNING.get() is not None and not MAPPING_TABLES.is_active():
             rows: Any = self  # `reversed` took the table for a sequence
             return map(rows.__getitem__, reversed(range(len(self))))
-        return self._iterate(reversed, key_of)
+        return self._iterate(key_of, reverse=True)
 
     def __len__(self) -> int:
         note_read(self, "length")
@@ -301,8 +301,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         key = key_of(entry)
         return key, without_caches(self._rows[key])
 
-    def _iterate(self, direction: Callable[[Any], Any], item: Callable[[Any], T]) -> Iterator[T]:
-        return self._indexes.stable(map(item, direction(self._sorted_keys())))
+    def _iterate(self, item: Callable[[Any], T], *, reverse: bool = False) -> Iterator[T]:
+        return self._indexes.track(StableIterator(self._sorted_keys(), item, reverse=reverse))
 
     def _all_rows(self) -> dict[K, V]:
         note_read(self, "rows")
@@ -332,7 +332,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         changed: list[tuple[Hashable, ...]] = [("key", key), ("rows",)]
         with indexes.building, indexes.reading:
             if indexes.iterators:
-                indexes.detach_iterators()
+                for iterator in indexes.open_iterators():
+                    iterator.before_write(key)
             if new is None:
                 indexes.remove_key(key)
                 del self._rows[key]
@@ -348,7 +349,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
     def _replace_all(self, rows: dict[K, V]) -> None:
         with self._indexes.building, self._indexes.reading:
-            self._indexes.detach_iterators()
+            for iterator in self._indexes.open_iterators():
+                iterator.detach()
             self._indexes.clear()
             self._rows = rows
 
@@ -444,17 +446,17 @@ class _Keys(KeysView[K]):
         return iter(self._mapping)
 
     def __reversed__(self) -> Iterator[K]:
-        return self._mapping._iterate(reversed, key_of)
+        return self._mapping._iterate(key_of, reverse=True)
 
 
 class _Items(ItemsView[K, V]):
     _mapping: Table[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
-        return self._mapping._iterate(iter, self._mapping._item_at)
+        return self._mapping._iterate(self._mapping._item_at)
 
     def __reversed__(self) -> Iterator[tuple[K, V]]:
-        return self._mapping._iterate(reversed, self._mapping._item_at)
+        return self._mapping._iterate(self._mapping._item_at, reverse=True)
 
 
 class _Values(ValuesView[V]):

@@ -7,7 +7,7 @@ depend on that, and no write may fail because of an attribute's index.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from threading import Lock
 from typing import Any, Final, TypeVar
@@ -27,19 +27,48 @@ LIST_ENTRIES_MAX: Final = 1000
 
 _NO_VALUES: Final[AbstractSet[Hashable]] = frozenset()
 
+_NO_ENTRY: Final = object()
+
 
 class StableIterator(Iterator[T]):
-    """A lazy iterator that takes a copy of its remaining items just before its table changes."""
+    """A lazy iterator that takes a copy of its remaining items just before its table changes.
 
-    def __init__(self, items: Iterator[T]) -> None:
-        self._items = items
+    A write to the current row needs no copy. So a loop that takes the first few rows out of a large
+    table does not pay for all the others.
+    """
+
+    def __init__(self, order: Entries, item: Callable[[Any], T], *, reverse: bool) -> None:
+        self._order, self._item, self._reverse = order, item, reverse
+        self._remaining = len(order)
+        self._current: Any = _NO_ENTRY
+        self._entries: Iterator[Any] | None = None
+        self._copy: Iterator[T] | None = None
 
     def __next__(self) -> T:
-        return next(self._items)
+        if self._copy is not None:
+            return next(self._copy)
+        if (entries := self._entries) is None:
+            entries = self._entries = self._remaining_entries()
+        self._current = next(entries)
+        self._remaining -= 1
+        return self._item(self._current)
+
+    def before_write(self, key: Any) -> None:
+        """Prepare for a change of the row with this key."""
+        if key == key_of(self._current):
+            self._entries = None  # a `SortedList` must not change under its own iterator
+        else:
+            self.detach()
 
     def detach(self) -> None:
         """Stop reading the table."""
-        self._items = iter(list(self._items))
+        if self._copy is None:
+            self._copy = iter(list(map(self._item, self._remaining_entries())))
+
+    def _remaining_entries(self) -> Any:
+        if self._reverse:
+            return self._order.islice(stop=self._remaining, reverse=True)
+        return self._order.islice(start=len(self._order) - self._remaining)
 
 
 class Indexes:
@@ -114,9 +143,8 @@ class Indexes:
         except TypeError:
             return sorted(rows, key=repr)
 
-    def stable(self, items: Iterator[T]) -> Iterator[T]:
-        """Return an iterator that later writes do not disturb."""
-        iterator = StableIterator(items)
+    def track(self, iterator: StableIterator[T]) -> Iterator[T]:
+        """Return the iterator, which will learn of all writes for as long as it is in use."""
         with self.reading:
             self.iterators.add(ref(iterator, self.iterators.discard))
         return iterator
@@ -179,12 +207,9 @@ class Indexes:
         self.by_value, self.by_range = {}, {}
         announce(EVERYTHING)  # without an index, writes no longer report its topics
 
-    def detach_iterators(self) -> None:
-        """Let all open iterators finish with the present rows."""
-        for reference in self.iterators.copy():
-            if (iterator := reference()) is not None:
-                iterator.detach()
-        self.iterators.clear()
+    def open_iterators(self) -> list[StableIterator[Any]]:
+        """Return the iterators that are still in use."""
+        return [one for reference in self.iterators.copy() if (one := reference()) is not None]
 
     def _sort(self, rows: Mapping[Any, Any]) -> Entries | None:
         if self.order is None and not self._is_unsortable:

@@ -3,6 +3,7 @@
 import copy
 import json
 import pickle
+import tracemalloc
 from collections import OrderedDict, deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -12,7 +13,7 @@ from enum import Enum
 from fractions import Fraction
 from functools import cached_property
 from http import HTTPStatus
-from itertools import count
+from itertools import count, islice
 from operator import methodcaller
 from pathlib import Path
 from typing import Any, NamedTuple, TypedDict
@@ -151,6 +152,37 @@ def test_a_loop_sees_the_rows_from_its_beginning():
         table.put(key + 10, row)
         seen.append(row)
     assert ["a", "b", "c"] == seen
+
+
+@pytest.mark.parametrize("direction", [iter, reversed])
+@pytest.mark.parametrize("last_write", [methodcaller("pop", 1500), methodcaller("clear")])
+def test_a_loop_that_writes_to_its_current_row_misses_no_other(direction, last_write):
+    """The rows fill several blocks of the sorted keys, and these merge during the loop."""
+    rows = {key: key for key in range(3000)}
+    table, seen = Table(rows), []
+    for key, row in direction(table.items()):
+        seen.append((key, row))
+        table.pop(key)
+        if key % 5 == 0:
+            table.put(key, -1)
+        if len(seen) == 1400:
+            last_write(table)
+    assert list(direction(rows.items())) == seen
+
+
+@pytest.mark.parametrize("direction", [iter, reversed])
+def test_a_loop_that_takes_the_first_rows_copies_no_others(direction):
+    """That is how a command takes the next job, or removes the rows that have expired."""
+    table = Table(dict.fromkeys(range(20_000), "job"))
+    tracemalloc.start()
+    try:
+        for key, _ in islice(direction(table.items()), 3):
+            table.pop(key)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert 19_997 == len(table)
+    assert peak_bytes < 200_000
 
 
 def test_equal_tables_have_equal_digests_snapshots_and_results():
