@@ -103,11 +103,12 @@ def announce(event: str, *details: object) -> None:
         return
     if depth >= REACTION_DEPTH_MAX:
         raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
-    names = [one.name for one in attrs.fields(type(call.root)) if one.name not in call.new_fields]
+    root, new, method = call.root, call.new_fields, f"_on_{event}"
+    parts = [getattr(root, one.name) for one in attrs.fields(type(root)) if one.name not in new]
     token = _DEPTH.set(depth + 1)
     try:
-        for part in (*(getattr(call.root, name) for name in names), call.root):
-            if (react := getattr(part, f"_on_{event}", None)) is not None:
+        for part in (*parts, root):
+            if (react := getattr(part, method, None)) is not None:
                 react(*details)
     finally:
         _DEPTH.reset(token)
