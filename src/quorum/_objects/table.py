@@ -31,7 +31,7 @@ from quorum._objects.commands import command
 from quorum._objects.object_graph import field_names
 from quorum._objects.running import RUNNING
 from quorum._objects.table_fields import TableBase, check_attribute, field_of, tables_of
-from quorum._objects.table_indexes import Indexes, StableIterator, values_of
+from quorum._objects.table_indexes import Indexes, values_of
 from quorum._objects.table_order import (
     LOWEST,
     After,
@@ -302,7 +302,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         return key, without_caches(self._rows[key])
 
     def _iterate(self, item: Callable[[Any], T], *, reverse: bool = False) -> Iterator[T]:
-        return self._indexes.track(StableIterator(self._sorted_keys(), item, reverse=reverse))
+        return self._indexes.stable(self._sorted_keys(), item, reverse=reverse)
 
     def _all_rows(self) -> dict[K, V]:
         note_read(self, "rows")

@@ -37,8 +37,10 @@ class StableIterator(Iterator[T]):
     table does not pay for all the others.
     """
 
-    def __init__(self, order: Entries, item: Callable[[Any], T], *, reverse: bool) -> None:
-        self._order, self._item, self._reverse = order, item, reverse
+    def __init__(
+        self, order: Entries, item: Callable[[Any], T], reading: Lock, *, reverse: bool
+    ) -> None:
+        self._order, self._item, self._reading, self._reverse = order, item, reading, reverse
         self._remaining = len(order)
         self._current: Any = _NO_ENTRY
         self._entries: Iterator[Any] | None = None
@@ -48,7 +50,8 @@ class StableIterator(Iterator[T]):
         if self._copy is not None:
             return next(self._copy)
         if (entries := self._entries) is None:
-            entries = self._entries = self._remaining_entries()
+            with self._reading:  # finding a position may update the `SortedList`
+                entries = self._entries = self._remaining_entries()
         self._current = next(entries)
         self._remaining -= 1
         return self._item(self._current)
@@ -143,8 +146,9 @@ class Indexes:
         except TypeError:
             return sorted(rows, key=repr)
 
-    def track(self, iterator: StableIterator[T]) -> Iterator[T]:
-        """Return the iterator, which will learn of all writes for as long as it is in use."""
+    def stable(self, order: Entries, item: Callable[[Any], T], *, reverse: bool) -> Iterator[T]:
+        """Return an iterator that later writes do not disturb."""
+        iterator = StableIterator(order, item, self.reading, reverse=reverse)
         with self.reading:
             self.iterators.add(ref(iterator, self.iterators.discard))
         return iterator
