@@ -79,7 +79,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
     _rows: dict[K, V] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        if self._rows and CHECKED_ROWS.is_active() and not _IS_LOADING.get():
+        if CHECKED_ROWS.is_active() and not _IS_LOADING.get():
             given, self._rows = self._rows, {}
             for key, row in given.items():
                 self._put(key, row)
@@ -124,8 +124,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
     def where(self, attribute: str, value: Any, limit: int | None = None) -> dict[K, V]:
         """Return the rows in which a field or a property has this value, sorted by their keys.
 
-        If the attribute is a set, the row is found by each of its members. The first call for an
-        attribute reads all rows to build an index, and later ones read only their results.
+        If the attribute is a set or a list, the row is found by each of its members. The first call
+        for an attribute reads all rows to build an index, and later ones read only their results.
         With a `limit`, at most that many rows are returned. See `select` for pages and counts.
         """
         entries = self._entries_with(attribute, value)
@@ -217,13 +217,13 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         return key in self._rows
 
     def __iter__(self) -> Iterator[K]:
-        return self._iterate(iter, key_of)
+        return self._iterate(key_of)
 
     def __reversed__(self) -> Iterator[K]:
         if RUNNING.get() is not None and not MAPPING_TABLES.is_active():
             rows: Any = self  # `reversed` took the table for a sequence
             return map(rows.__getitem__, reversed(range(len(self))))
-        return self._iterate(reversed, key_of)
+        return self._iterate(key_of, reverse=True)
 
     def __len__(self) -> int:
         note_read(self, "length")
@@ -302,8 +302,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         key = key_of(entry)
         return key, without_caches(self._rows[key])
 
-    def _iterate(self, direction: Callable[[Any], Any], item: Callable[[Any], T]) -> Iterator[T]:
-        return self._indexes.stable(map(item, direction(self._sorted_keys())))
+    def _iterate(self, item: Callable[[Any], T], *, reverse: bool = False) -> Iterator[T]:
+        return self._indexes.stable(self._sorted_keys(), item, reverse=reverse)
 
     def _all_rows(self) -> dict[K, V]:
         note_read(self, "rows")
@@ -333,7 +333,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         changed: list[tuple[Hashable, ...]] = [("key", key), ("rows",)]
         with indexes.building, indexes.reading:
             if indexes.iterators:
-                indexes.detach_iterators()
+                for iterator in indexes.open_iterators():
+                    iterator.before_write(key)
             if new is None:
                 indexes.remove_key(key)
                 del self._rows[key]
@@ -349,7 +350,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
     def _replace_all(self, rows: dict[K, V]) -> None:
         with self._indexes.building, self._indexes.reading:
-            self._indexes.detach_iterators()
+            for iterator in self._indexes.open_iterators():
+                iterator.detach()
             self._indexes.clear()
             self._rows = rows
 
@@ -445,17 +447,17 @@ class _Keys(KeysView[K]):
         return iter(self._mapping)
 
     def __reversed__(self) -> Iterator[K]:
-        return self._mapping._iterate(reversed, key_of)
+        return self._mapping._iterate(key_of, reverse=True)
 
 
 class _Items(ItemsView[K, V]):
     _mapping: Table[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
-        return self._mapping._iterate(iter, self._mapping._item_at)
+        return self._mapping._iterate(self._mapping._item_at)
 
     def __reversed__(self) -> Iterator[tuple[K, V]]:
-        return self._mapping._iterate(reversed, self._mapping._item_at)
+        return self._mapping._iterate(self._mapping._item_at, reverse=True)
 
 
 class _Values(ValuesView[V]):
