@@ -5,6 +5,8 @@ The steps are always the same:
 1. Find the caller by its token, and compare its permissions with the method's needs.
 2. Run the method. One that only reads fails at once if it loses its permissions while it waits.
 3. Remove from the result what the caller may not read by then.
+
+If the cluster changes its mode while a read waits, the read begins again with the first step.
 """
 
 from __future__ import annotations
@@ -59,6 +61,8 @@ class AccessControl:
         self._known = KnownTokens(servers, nursery, self._saved)
         rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
         self._recovery = Bearer("agent-recovery", (("agent recovery", rules),))
+        self._under_way: dict[trio.CancelScope, tuple[AgentCall, Callable[[], list[Need]]]] = {}
+        self.enforcement.on_change.append(self._restart_reads)
 
     @property
     def denies(self) -> bool:
@@ -114,6 +118,27 @@ class AccessControl:
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
         """Run a call if its token has what it needs, and return what that token may read."""
+        while True:
+            with trio.CancelScope() as scope:
+                self._under_way[scope] = call, needs
+                try:
+                    return await self._answer(call, needs, run)
+                finally:
+                    del self._under_way[scope]
+
+    def _restart_reads(self) -> None:
+        """Apply a new mode to the reads that wait, which may otherwise take minutes."""
+        for scope, (call, needs) in self._under_way.items():
+            with suppress(CatalogError, ValueError):  # the subject of the call may be gone
+                if not _writes(call, needs()):
+                    scope.cancel()
+
+    async def _answer(
+        self,
+        call: AgentCall,
+        needs: Callable[[], list[Need]],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
         if not await self._is_enabled_for(call.token):
             return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
@@ -123,8 +148,7 @@ class AccessControl:
             bearer = await self._bearer(request, call.token, fresh=True)
             caller.permissions, wanted = permissions_of(bearer), needs()
         self._authorizer.check(request, caller, wanted)
-        writes = not call.offer.repeatable or any(one.access is WRITE for one in wanted)
-        if writes or self._report_only:
+        if _writes(call, wanted) or self._report_only:
             result = await run(caller)
         else:
             result = await self._while_permitted(caller, bearer, wanted, run)
@@ -194,3 +218,7 @@ class AccessControl:
         caller = CheckedCaller(bearer, report_only=self._report_only, report=report)
         caller.token, caller.agent = secret, self._name
         return caller
+
+
+def _writes(call: AgentCall, wanted: list[Need]) -> bool:
+    return not call.offer.repeatable or any(one.access is WRITE for one in wanted)

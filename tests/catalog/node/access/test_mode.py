@@ -13,6 +13,8 @@ from attrs import evolve
 
 from catalog import AccessConfig, PermissionDenied, ProtocolError, Service
 from catalog._node.access import enforcement
+from catalog._node.lookups import Lookups
+from catalog._servers.options import ReadOptions
 from catalog._servers.servers import Servers
 from catalog.errors import AccessDisabled, Unavailable
 from catalog.operator import AccessServer, AgentStatus
@@ -260,3 +262,31 @@ async def test_the_leader_deletes_a_token_when_it_expires(autojump_clock, acl):
         assert before - await accessors() == {early.accessor}
         await trio.sleep(7)
         assert before - await accessors() == {early.accessor, late.accessor}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("before", [{"enabled": False}, {"report_only": True}], ids=str)
+async def test_a_waiting_read_follows_a_change_of_the_mode(autojump_clock, acl, before):
+    """Only the agent can hide a gossip instance, because it never passes through a server."""
+    acl, seen = evolve(acl, gossip_services=["web"]), []
+    async with open_cluster(servers=1, configure=lambda one: evolve(one, acl=acl)) as cluster:
+        stranger = cluster.nodes["c1"]
+        root = stranger.with_token(ROOT)
+        await root.do(Tokens.set_enforcement, evolve(ENFORCED, **before))
+        await root.register(Service("web", "old", replication="gossip"))
+        await trio.sleep(3)
+
+        async def wait() -> None:
+            index = (await stranger.call(Lookups.lookup, "web")).index
+            reply = await stranger.call(Lookups.lookup, "web", ReadOptions(after=index, wait=20.0))
+            seen.extend(one.service.id for one in reply.value.instances)
+
+        async with stranger.subscribe("web") as web, trio.open_nursery() as nursery:
+            nursery.start_soon(wait)
+            await trio.sleep(3)
+            assert 1 == len(web.view.instances)
+            await root.do(Tokens.set_enforcement, ENFORCED)
+            await trio.sleep(3)
+            assert not web.connected
+            await root.register(Service("web", "new", replication="gossip"))
+        assert [] == seen
