@@ -198,3 +198,28 @@ async def test_stale_readers_leave_an_isolated_server(autojump_clock):
 
         assert {(b"green", 1)} == seen
         cluster.heal()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["s", "c"], ids=["server", "client agent"])
+async def test_subscribers_leave_an_isolated_agent(autojump_clock, kind):
+    """The programs still reach it, and make no other calls."""
+    async with open_cluster(clients=2) as cluster, AsyncExitStack() as stack:
+        leader = await cluster.leader()
+        await leader.register(Service("web", "web-1"))
+        await cluster.settle()
+        names = [name for name in cluster.nodes if name[0] == kind and name != leader.name]
+        subscriptions = []
+        for given in (names, names[::-1]) * 3:
+            program = await stack.enter_async_context(cluster.connect(*given))
+            subscriptions.append(await stack.enter_async_context(program.subscribe("web")))
+        await trio.sleep(2)
+
+        cluster.partition(names[0])
+        await leader.register(Service("web", "web-2"))
+        await trio.sleep(8)
+        assert not all(one.connected for one in subscriptions)
+        await trio.sleep(30)
+
+        assert {(True, 2)} == {(one.connected, len(one.view.instances)) for one in subscriptions}
+        cluster.heal()
