@@ -167,7 +167,8 @@ async def delay(stage: Stage, total: int, tokens: int) -> Figures:
             began = trio.current_time()
             await stage.change()
             taken.append(await stage.delivered() - began)
-    name = f"{total} consumers, {tokens} tokens: ms until the last has a change"
+    fewer = stage.scale.fewer
+    name = f"{total // fewer} consumers, {tokens // fewer} tokens: ms until the last has a change"
     return {name: statistics.median(taken) * 1e3}
 
 
@@ -180,9 +181,10 @@ async def traffic(stage: Stage) -> Figures:
         await stage.deploy()
         await stage.delivered()
         busy = stage.received()
+    who = f"{len(stage.seen)} consumers"
     return {
-        f"50 consumers: kB in {stage.scale.idle_seconds:g} idle seconds": (idle - before) / 1e3,
-        f"50 consumers: kB for {stage.scale.changes} changes": (busy - idle) / 1e3,
+        f"{who}: kB in {stage.scale.idle_seconds:g} idle seconds": (idle - before) / 1e3,
+        f"{who}: kB for {stage.scale.changes} changes": (busy - idle) / 1e3,
     }
 
 
@@ -214,21 +216,28 @@ WORKLOADS: dict[str, Callable[[Stage], Awaitable[Figures]]] = {
     "traffic": traffic,
     "crowd": partial(delay, total=1000, tokens=100),
 }
+SYSTEMS: dict[str, agents.Command] = {"ours": agents.our_command, "Consul": agents.consul_command}
 
 
 def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__)
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--system", choices=SYSTEMS, help="default: all that are installed")
+    parser.add_argument("--runs", type=int, help="the changes of which a delay is the median")
     options = parser.parse_args(argv)
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    systems: dict[str, agents.Command] = {"ours": agents.our_command}
-    if shutil.which("consul"):
-        systems["Consul"] = agents.consul_command
+    installed = list(SYSTEMS) if shutil.which("consul") else ["ours"]
+    if options.system not in (None, *installed):
+        parser.error("the program `consul` is not on the PATH")
+    systems = [options.system] if options.system else installed
+    scale = QUICK if options.quick else Scale()
+    scale = scale._replace(runs=options.runs or scale.runs)
     rows: dict[str, dict[str, Any]] = {}
-    for system, command in systems.items():
+    for system in systems:
+        command = SYSTEMS[system]
         with agents.open_cluster(command, agents.Sizes(0, 0, 0, 0), acl=True, clients=2) as cluster:
-            stage = Stage(cluster, QUICK if options.quick else Scale(), system == "Consul")
+            stage = Stage(cluster, scale, system == "Consul")
             stage.prepare()
             for name in options.only:
                 for what, figure in trio.run(WORKLOADS[name], stage).items():
