@@ -28,6 +28,7 @@ from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
 from catalog._node.route import HomeRoute
+from catalog._node.subscribers import Subscribers
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import AccessRole, AccessRows, Enforcement, Mode, Policy, Token
 from catalog._registry.base import BaseRegistry
@@ -183,6 +184,7 @@ CALLS: dict[str, list[Case]] = {
         case(Membership.members), case(Lookups.lookup, "sv-a"), case(Lookups.services),
         case(Lookups.lookup, "sv-ab", ReadOptions(max_age=60)), case(Lookups.nodes),
         case(Lookups.gossip_services), case(Lookups.nodes, WAITING), case(Lookups.node, "node-x"),
+        case(Subscribers.follow, "sv-a", 0, 1),
         case(Lookups.checks), case(Services.lookup, "sv-a"), case(Services.names),
         case(Services.nodes), case(Services.node, "node-x"), case(Services.checks),
         case(Keys.names), case(Keys.items), case(Keys.names, "ka/", separator="/"),
