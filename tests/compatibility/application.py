@@ -14,6 +14,7 @@ import os
 import sqlite3
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 from itertools import count, cycle
 from pathlib import Path
 from typing import Any
@@ -475,4 +476,4 @@ def clock_for(kind: str) -> trio.abc.Clock | None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    trio.run(main, *sys.argv[1:], clock=clock_for(sys.argv[1]))
+    trio.run(partial(main, *sys.argv[1:]), clock=clock_for(sys.argv[1]))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.releases import Library, previous_release
+from tests.compatibility.releases import Library, unpack_release
 from tests.compatibility.write_samples import SAMPLES
 
 
@@ -20,7 +20,7 @@ def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def old(tmp_path_factory: pytest.TempPathFactory) -> Library:
-    return previous_release(tmp_path_factory.mktemp("old"))
+    return unpack_release(tmp_path_factory.mktemp("old"))
 
 
 def unpacked(release: str, folder: Path) -> Path:

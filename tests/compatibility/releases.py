@@ -1,4 +1,4 @@
-"""The code of this release, and that of the previous one from the history of the repository."""
+"""The code of this release, and that of earlier ones from the history of the repository."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from zipfile import ZipFile
 import pytest
 from attrs import frozen
 
-OLD_VERSION, OLD_COMMIT = "0.6.0", "91bd3de0"
+COMMITS = {"0.5.0": "05dc7b54", "0.6.0": "91bd3de0"}
+PREVIOUS = "0.6.0"
 SOURCE_FOLDERS = ("src", "apps/agent/src", "apps/balancer/src", "apps/sqlite/src")
 
 
@@ -46,15 +47,17 @@ class Library:
 NEW = Library(Path(__file__).resolve().parents[2])
 
 
-def previous_release(folder: Path) -> Library:
-    """Unpack the previous release into a folder. It needs no other dependencies than this one."""
-    command = ["git", "archive", "--format=zip", OLD_COMMIT, *SOURCE_FOLDERS]
+def unpack_release(folder: Path, version: str = PREVIOUS) -> Library:
+    """Unpack an earlier release into a folder. It needs no other dependencies than this one."""
+    command = ["git", "archive", "--format=zip", COMMITS[version], "src", "apps"]
     try:
         archive = subprocess.run(command, cwd=NEW.root, capture_output=True, check=True).stdout
     except (FileNotFoundError, subprocess.CalledProcessError):
-        pytest.skip(f"it needs git and a clone with the commit {OLD_COMMIT}, release {OLD_VERSION}")
+        pytest.skip(
+            f"it needs git and a clone with the commit {COMMITS[version]}, release {version}"
+        )
     ZipFile(BytesIO(archive)).extractall(folder)
-    metadata = folder / "src" / f"quorumkit-{OLD_VERSION}.dist-info" / "METADATA"
+    metadata = folder / "src" / f"quorumkit-{version}.dist-info" / "METADATA"
     metadata.parent.mkdir()
-    metadata.write_text(f"Metadata-Version: 2.4\nName: quorumkit\nVersion: {OLD_VERSION}\n")
+    metadata.write_text(f"Metadata-Version: 2.4\nName: quorumkit\nVersion: {version}\n")
     return Library(folder)

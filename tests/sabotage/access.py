@@ -14,6 +14,7 @@ from catalog._registry import transactions
 from catalog._registry.access.authorizer import CheckedCaller
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.permissions import Permissions
+from catalog._registry.access.values import Enforcement
 from catalog._registry.keys.values import KeyValue
 from quorum._objects.replicated_object import Replicated
 from quorum._remote.gate import Gate
@@ -188,7 +189,7 @@ def everybody_operates_a_self_forming_cluster(patch):
 @broken(Named(f"{MODE}the_first_table_turns_it_on_and_no_restart_turns_it_off"))
 def settings_overwrite_the_mode(patch):
     """Each server that starts takes its cluster for one that has never had access control."""
-    patch.setattr(server, "_mode_and_origin", lambda _: (None, server.Enforcement(), ""))
+    patch.setattr(server, "_mode_and_origin", lambda _: (None, Enforcement(), ""))
 
 
 @broken(Named(f"{MODE}an_agent_that_cannot_ask_the_servers_serves_nobody"))

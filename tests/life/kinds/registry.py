@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -76,7 +77,7 @@ class Registry(Kind):
     def expect_protection(self, machine: Machine) -> None:
         try:
             with catalog.blocking.connect(machine.address, secret=SECRET) as stranger:
-                attempts = {
+                attempts: dict[str, Callable[[], object]] = {
                     "write a key": partial(stranger.put, "intruder", b""),
                     "register a service": partial(stranger.register, Service("intruder")),
                     "inspect the agent": partial(stranger.call, AgentStatus.inspect),

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import subprocess
 import sys
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from io import BytesIO
 from pathlib import Path
 from typing import Any
-from zipfile import ZipFile
 
 import httpx
 import pytest
@@ -23,25 +19,22 @@ from catalog._registry.access.part import Tokens
 from catalog_agent.cli import main
 from catalog_agent.registry import open_agent
 from quorumkit import free_ports
-from tests.compatibility.test_rolling_upgrade import OLD_COMMIT, PATIENCE_SECONDS, ROOT, old
-
-__all__ = ["old"]
+from tests.compatibility.releases import unpack_release
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(sys.platform == "win32", reason="the old agents are stopped with SIGTERM"),
 ]
 
+PATIENCE_SECONDS = 180
 OLD_ROOT, NEW_ROOT = "old-root", "new-root"
 ACL = f'[acl]\nenabled = true\ndefault_policy = "deny"\ninitial_management = "{OLD_ROOT}"\n'
 
 
 @pytest.fixture
-def start_old(old: Path, tmp_path: Path):
+def start_old(tmp_path: Path):
     """Run an agent of the old release during a block; yield a function for its HTTP API."""
-    command = ["git", "archive", "--format=zip", f"{OLD_COMMIT}:apps/agent/src"]
-    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
-    ZipFile(BytesIO(archive)).extractall(old)
+    old = unpack_release(tmp_path / "release", "0.5.0")
 
     @asynccontextmanager
     async def start_old(name: str, port: int, http: int, settings: str):
@@ -51,7 +44,7 @@ def start_old(old: Path, tmp_path: Path):
             f'data_dir = "{tmp_path / name}"\n{settings}\n{ACL}'
         )
         line = [sys.executable, "-m", "catalog_agent", "agent", "--config", path]
-        run = partial(trio.run_process, line, env=os.environ | {"PYTHONPATH": str(old)})
+        run = partial(trio.run_process, line, env=old.environment)
         client = httpx.AsyncClient(base_url=f"http://127.0.0.1:{http}/v1/", trust_env=False)
 
         async def put(path: str, token: str = OLD_ROOT, **content):
