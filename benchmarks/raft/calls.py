@@ -3,7 +3,9 @@
     python -m benchmarks [--only do,read,propose] [--secret] [--plot calls.svg]
 
 Three durable servers on loopback keep a dict of 1,000 orders (`benchmarks.raft.orders`). They have
-a secret, so their connections are encrypted; those of the peers and of `propose` are not.
+a secret, so their connections are encrypted; those of the peers and of `propose` are not. The dict
+is filled before the measurement. In the rows marked `small` it has 150 orders, which is few enough
+for the servers to digest it after a write; the peers go on to write all 1,000 keys there too.
 
 Each caller has one call in flight. It is in the leader's process, in a follower's, or in a process
 that connects to the leader. In the rows of `client processes` each caller has a process,
@@ -12,7 +14,9 @@ bytes from trio to an empty state machine.
 
 Two rows have three workers under `quorum serve`, of which one calls and pauses in turn. Their
 rate leaves the pauses out. In `busy application`, the worker on the leader's machine computes.
-Only one cluster runs at a time, because an idle peer may use much CPU time.
+
+The systems take turns, so that a change in the machine's speed affects all alike. Each run has a
+new cluster, and only one exists at a time, because an idle peer may use much CPU time.
 
 A peer is measured if it is installed: `pip install pysyncobj aetcd`, `etcd` on the PATH, and
 `benchmarks/peers/build hashicorp`. To measure a class of your own, use `quorum bench`.
@@ -69,7 +73,7 @@ COLUMNS = Columns(
         "peer_rate": "per second",
         "ratio": "ratio",
     },
-    {"path": 24, "ours": 26, "peer": 9},
+    {"path": 25, "ours": 26, "peer": 9},
 )
 NOTES = {
     "etcd": "etcd has its default settings, and the client aetcd for asyncio. In the rows with "
@@ -102,12 +106,15 @@ class Route:
     theirs: Sequence[Side]
     is_busy: bool = False
     """Whether the worker on the leader's machine computes meanwhile."""
+    records: int = len(store.KEYS)
+    """How many keys are written before the measurement."""
 
     def callers(self, options: argparse.Namespace) -> list[int]:
         """Return the number of callers in each row of this route."""
         if self.ours.at == "clients":
             return [2 if options.quick else CLIENT_PROCESSES]
-        return [1] if self.ours.order["cmd"] == "pause" else list(options.callers)
+        is_single = self.ours.order["cmd"] == "pause" or self.records == store.FEW
+        return [1] if is_single else list(options.callers)
 
 
 def main(argv: list[str] | None = None) -> None:
@@ -201,6 +208,12 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     yield route("do at the leader", ours("leader", put), *at_leader)
     yield route("do at a follower", ours("follower", put), *at_follower)
     yield route("do through connect", ours("client", put), Side(etcd, "leader", write))
+    few = {**put, "call": store.PUT_FEW}
+    for small in (
+        route("do at the leader, small", ours("leader", few), *at_leader),
+        route("do through connect, small", ours("client", few), Side(etcd, "leader", write)),
+    ):
+        yield evolve(small, records=store.FEW)
     yield route("do, client processes", ours("clients", put), Side(etcd, "clients", write))
     pausing = Side(worker, "follower", pause), Side(etcd, "client", pause)
     yield route("do, with pauses", *pausing)
@@ -210,18 +223,19 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     yield route("read through connect", ours("client", get), Side(etcd, "leader", read))
     yield route("read, client processes", ours("clients", get), Side(etcd, "clients", read))
     raw = [Side(program, "leader", write) for program in (OURS, go_peer("hashicorp"))]
-    yield route("propose (raw, trio)", *raw)
+    yield evolve(route("propose (raw, trio)", *raw), records=0)
 
 
 def steps(chosen: Sequence[Route], options: argparse.Namespace) -> list[int]:
-    """Return the number of rows for each cluster that is started, one after the other."""
-    return [len(route.callers(options)) for route in chosen for _ in (route.ours, *route.theirs)]
+    """Return the number of rows for each cluster that is started."""
+    rows = [len(route.callers(options)) for route in chosen for _ in (route.ours, *route.theirs)]
+    return rows * int(options.runs)
 
 
 def estimate(chosen: Sequence[Route], options: argparse.Namespace) -> float:
     """Return the seconds that `measure` takes on an idle machine."""
     window: float = options.seconds * (1 + WARM_UP) + PAUSE_SECONDS
-    return sum(START_SECONDS + rows * int(options.runs) * window for rows in steps(chosen, options))
+    return sum(START_SECONDS + rows * window for rows in steps(chosen, options))
 
 
 async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> list[dict[str, Any]]:
@@ -230,8 +244,7 @@ async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> list[
     if not options.json:
         progress.print(COLUMNS.head())
     for route in chosen:
-        sides = (route.ours, *route.theirs)
-        results = [await measure_side(route, side, options, progress) for side in sides]
+        results = await take_turns(route, options, progress)
         for callers, ours, *theirs in zip(route.callers(options), *results, strict=True):
             rows.append({"path": route.name, "callers": callers, **summary(route, ours, theirs)})
             if not options.json:
@@ -255,21 +268,29 @@ async def measure_clients(cluster: Cluster, cmd: str, c: int, **fields: object) 
     return {"ops_s": sum(one["ops_s"] for one in results), **latencies}
 
 
+async def take_turns(
+    route: Route, options: argparse.Namespace, progress: Progress
+) -> list[list[Runs]]:
+    """Measure the sides in turn; return the runs of each side for each number of callers."""
+    sides = (route.ours, *route.theirs)
+    results: list[list[Runs]] = [[[] for _ in route.callers(options)] for _ in sides]
+    for _ in range(options.runs):
+        for side, rows in zip(sides, results, strict=True):
+            measured = await measure_side(route, side, options, progress)
+            for runs, run in zip(rows, measured, strict=True):
+                runs.append(run)
+    return results
+
+
 async def measure_side(
     route: Route, side: Side, options: argparse.Namespace, progress: Progress
-) -> list[Runs]:
-    """Start a cluster, and return the runs for each number of callers."""
+) -> Runs:
+    """Start a cluster, and return one run for each number of callers."""
     results = []
     loop = {"warm": options.seconds * WARM_UP, "secs": options.seconds, **side.order}
     async with open_cluster(side.program) as cluster:
-        if route.name.startswith("read"):  # write all keys, so that each read returns a value
-            write: dict[str, Any] = {
-                "call": store.PUT,
-                "size": PROPOSAL_BYTES,
-                "warm": 0,
-                "secs": 0,
-            }
-            await cluster.measure("load", c=len(store.KEYS), **write)
+        if route.records:
+            await fill(cluster, side, route.records)
         if route.is_busy:
             await cluster.leader.ask("handle", size=PROPOSAL_BYTES)
         run: Callable[..., Awaitable[dict[str, Any]]] = partial(cluster.measure, at=side.at)
@@ -277,8 +298,15 @@ async def measure_side(
             run = partial(measure_clients, cluster)
         for callers in route.callers(options):
             progress.step(f"{side.program.name}: {route.name}, {callers_text(callers)}")
-            results.append([await run(c=callers, **loop) for _ in range(options.runs)])
+            results.append(await run(c=callers, **loop))
     return results
+
+
+async def fill(cluster: Cluster, side: Side, records: int) -> None:
+    """Write the first keys, with one caller for each."""
+    cmd = "store" if side.order["cmd"] == "store" else "load"
+    call = store.PUT_FEW if records == store.FEW else store.PUT
+    await cluster.measure(cmd, c=records, call=call, size=PROPOSAL_BYTES, warm=0, secs=0)
 
 
 def summary(route: Route, ours: Runs, theirs: Sequence[Runs]) -> dict[str, Any]:

@@ -15,6 +15,9 @@ PROGRAM = Program(
 KEYS = [f"key-{number:04}" for number in range(1000)]
 VALUE = ORDER
 PUT = "put(KEYS[n % 1000], VALUE)"
+FEW = 150
+"""The number of records in a small state."""
+PUT_FEW = f"put(KEYS[n % {FEW}], VALUE)"
 GET = "get(KEYS[n % 1000])"
 
 

@@ -11,17 +11,23 @@ from typing import Any
 from benchmarks.raft.application import Application
 from benchmarks.raft.store import KEYS, VALUE, Store
 from quorum import aio
-from quorum._bench.load import node_parser, node_settings, orders, say
+from quorum._bench.load import node_parser, node_settings, orders, run_load, say
 
 
 async def work(settings: dict[str, Any]) -> None:
-    """Execute the order `role` and those of `Application`, until the standard input ends."""
+    """Execute the orders `role` and `load`, and those of `Application`, until the input ends."""
     async with aio.connect() as store:
         keys = cycle(KEYS)
-        application = Application(lambda: store.do(Store.put, next(keys), VALUE))
+
+        async def write() -> None:
+            await store.do(Store.put, next(keys), VALUE)
+
+        application = Application(write)
         async for order in orders():
             if order["cmd"] == "role":
                 say(ev="role", leader=(await store.status()).leader == settings["name"])
+            elif order["cmd"] == "load":
+                await run_load(write, order)
             else:
                 await application.obey(order)
 

@@ -7,7 +7,9 @@ import json
 import re
 import subprocess
 import sys
+from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -115,13 +117,34 @@ def test_a_plot_is_drawn(tmp_path):
     assert "<svg" in path.read_text()
 
 
-def test_the_default_leads_with_do_and_is_planned_for_less_than_three_minutes():
+def test_the_default_leads_with_do_and_is_planned_for_less_than_seven_minutes():
     """That includes all peers."""
     routes = list(calls.routes(missing=()))
 
     assert routes[0].name == "do at the leader"
     assert routes[-1].name.startswith("propose")
-    assert calls.estimate(routes, calls.parse_options([])) < 180
+    assert calls.estimate(routes, calls.parse_options([])) < 420
+
+
+async def test_the_systems_take_turns_and_each_is_filled_first(monkeypatch):
+    """Otherwise a row would depend on the order of the systems, and on the rows before it."""
+    orders = []
+
+    @asynccontextmanager
+    async def open_cluster(program):
+        async def measure(*_, c, **__):
+            orders.append((program.name, c))
+            return {"ops_s": 1.0, "p50_ms": 1.0, "p99_ms": 1.0}
+
+        yield SimpleNamespace(measure=measure)
+
+    monkeypatch.setattr(calls, "open_cluster", open_cluster)
+    routes = [one for one in calls.routes(missing=()) if one.name.startswith("do through connect")]
+    await calls.measure(routes, calls.parse_options(["--callers=1", "--runs=2"]))
+
+    filled = [("quorum", 1000), ("quorum", 1), ("etcd", 1000), ("etcd", 1)]
+    small = [("quorum", 150), ("quorum", 1), ("etcd", 150), ("etcd", 1)]
+    assert 2 * filled + 2 * small == orders
 
 
 def test_a_peer_is_a_name_or_a_command():
