@@ -54,7 +54,7 @@ from quorum._objects.everyday_values import (
     untyped_hooks,
 )
 from quorum._objects.hooks import Hooks
-from quorum._objects.object_graph import field_names
+from quorum._objects.object_graph import field_names, forget_classes
 from quorum._objects.pydantic_models import (
     GIVEN,
     field_type_hooks,
@@ -316,7 +316,7 @@ _CHOICES: Final = Cbor2Converter()
 
 def add_custom_type(kind: type) -> None:
     """Register the hooks of a class in `CUSTOM_TYPES`."""
-    field_names.cache_clear()
+    forget_classes()
     CONVERTER._register_custom(kind)  # noqa: SLF001 - of this module
 
 

@@ -12,7 +12,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property
 from itertools import chain, islice, repeat
-from operator import methodcaller
+from operator import attrgetter, methodcaller
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -78,17 +78,38 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 def has_more_values(root: object, limit: int) -> bool:
     """Return whether an object consists of more than `limit` values, in time O(`limit`)."""
     waiting: list[Any] = [root]
-    while waiting and limit >= 0:
-        value = waiting.pop()
-        if isinstance(value, _STRINGS):
+    for value in waiting:  # the list grows meanwhile
+        is_string, parts_of = _shape(value.__class__)
+        if is_string:
             limit -= len(value) // _BYTES_PER_VALUE
-        # Most values are scalars or the items of a dict, and `_parts` is slow to find that out.
-        if type(value) not in SCALARS:
-            parts = value if type(value) is tuple else _parts(value)
+        if parts_of is not None:
+            try:
+                parts = parts_of(value)
+            except AttributeError:  # a field has no value
+                parts = _parts(value)
             limit -= len(parts)
-            if limit >= 0:
-                waiting.extend(parts)
+            if limit < 0:
+                break
+            waiting += parts
     return limit < 0
+
+
+@per_type
+def _shape(kind: type) -> tuple[bool, Callable[[Any], Collection[Any]] | None]:
+    """Return whether values of a class are strings, and a quicker `_parts` if they have any."""
+    is_string, names = issubclass(kind, _STRINGS), field_names(kind) or ()
+    if len(names) > 1:
+        return is_string, attrgetter(*names)
+    if kind in (list, tuple):
+        return is_string, lambda items: items
+    is_container = issubclass(kind, (Mapping, *_SEQUENCES, set, frozenset))
+    return is_string, _parts if names or is_container or kind in CUSTOM_TYPES else None
+
+
+def forget_classes() -> None:
+    """Clear the caches that depend on `CUSTOM_TYPES`."""
+    field_names.cache_clear()
+    _shape.cache_clear()
 
 
 def is_deeper(root: object, depth_max: int) -> bool:
