@@ -57,6 +57,14 @@ def subscription_not_checked(patch):
     patch.setattr(KnownTokens, "_note", lambda *_: None)
 
 
+@broken(
+    Named(f"{ACCESS}test_operations.py::test_a_server_denies_the_first_request_after_a_revocation")
+)
+def resolved_token_outlives_an_entry(patch):
+    """A server keeps a resolved token although its replica has changed."""
+    patch.setattr(KnownTokens, "_local_version", lambda _: "always the same")
+
+
 @broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))
 def certificate_role_ignored(patch):
     """Any certificate of the authority opens the agent's port."""

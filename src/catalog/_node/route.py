@@ -6,7 +6,7 @@ servers, like any other agent.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -78,6 +78,13 @@ class HomeRoute(Route):
                 raise await self.explain(Unavailable("this server is still starting"))
             await trio.sleep(START_SECONDS)
         return await super().handle()
+
+    def local_version(self) -> Hashable | None:
+        """See `Route.local_version`."""
+        server = self._server()
+        if server is None or server.is_behind or not (server.is_serving and server.was_current):
+            return None
+        return server, server.raft.applied_index
 
     async def run(self) -> None:
         """Move the watches of a server away when it falls behind, and back when it is current."""

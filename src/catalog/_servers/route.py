@@ -68,6 +68,13 @@ class Route:
         assert self.client is not None, "it was just opened"
         return self.client
 
+    def local_version(self) -> Hashable | None:
+        """Return a value that changes with each entry that this agent's own replica applies.
+
+        It is `None` unless that replica answers the calls.
+        """
+        return None
+
     async def explain(self, error: Unavailable) -> CatalogError:
         """Return the error for the user, such as `NoLeader` with what is known of the voters."""
         with trio.move_on_after(DIAGNOSIS_SECONDS):

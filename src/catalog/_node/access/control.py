@@ -56,7 +56,7 @@ class AccessControl:
         self.tokens = AgentTokens(config.acl, config.data_dir, server=config.server)
         self.tokens.is_enabled = lambda: self.enforcement.value.enabled
         self._saved = None if config.server else SavedTokens(config.data_dir)
-        self._known = KnownTokens(servers, nursery, self._saved)
+        self._known = KnownTokens(servers, nursery, self._saved, authorizer.has_expired)
         rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
         self._recovery = Bearer("agent-recovery", (("agent recovery", rules),))
 

@@ -3,11 +3,13 @@
 They stay in use while no server answers. An agent without a replica also has them on its disk, for
 a restart during an outage; that file has only hashes of the secrets. Unknown tokens are never
 remembered.
+
+A server asks its own replica again after each entry, so it never lags behind a revocation.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 from pathlib import Path
@@ -42,13 +44,22 @@ class _Watched:
     used_at: float
     scope: trio.CancelScope = Factory(trio.CancelScope)
     listeners: dict[Callable[[Bearer | None], None], None] = Factory(dict)
+    resolved: tuple[Hashable, Bearer] | None = None
+    """On a server: a `Route.local_version`, and the replica's answer at that version."""
 
 
 class KnownTokens:
     """Finds the bearers of secrets. `saved` is `None` on a server, whose replica has all tokens."""
 
-    def __init__(self, servers: Servers, nursery: trio.Nursery, saved: SavedTokens | None) -> None:
+    def __init__(
+        self,
+        servers: Servers,
+        nursery: trio.Nursery,
+        saved: SavedTokens | None,
+        has_expired: Callable[[float | None], bool],
+    ) -> None:
         self._servers, self._nursery, self._saved = servers, nursery, saved
+        self._has_expired = has_expired
         self._watched: dict[str, _Watched] = {}
         self._away_until = -inf
 
@@ -61,6 +72,9 @@ class KnownTokens:
 
         """
         watched = self._watched.get(secret)
+        if watched is not None and not fresh and (unchanged := self._unchanged(watched)):
+            self._keep_watching(secret, unchanged)
+            return unchanged
         bearer = None if watched is None else watched.bearer
         if bearer is None and self._saved is not None:
             bearer = self._saved.get(secret)
@@ -85,10 +99,24 @@ class KnownTokens:
         finally:
             del listeners[changed]
 
+    def _local_version(self) -> Hashable | None:
+        return self._servers.routes("").local_version() if self._saved is None else None
+
+    def _unchanged(self, watched: _Watched) -> Bearer | None:
+        """Return the replica's last answer, if it would give the same one now."""
+        if watched.resolved is None:
+            return None
+        version, bearer = watched.resolved
+        is_valid = version == self._local_version() and not self._has_expired(bearer.expires)
+        return bearer if is_valid else None
+
     async def _ask(self, secret: str, *, fresh: bool) -> Bearer:
         servers = self._servers.with_token(secret)
         if not fresh:
+            version, watched = self._local_version(), self._watched.get(secret)
             bearer, age = await servers.look_with_age(Tokens.resolve)
+            if watched and version and age < inf and version == self._local_version():
+                watched.resolved = version, bearer
             # A server that has not caught up since its start may have tokens that ended long ago.
             if age < inf or (self._saved is None and not secret):
                 return bearer

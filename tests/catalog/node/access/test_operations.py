@@ -6,7 +6,10 @@ import base64
 import json
 import re
 from contextlib import suppress
+from logging import LogRecord
 from pathlib import Path
+from queue import Queue
+from time import time
 from uuid import uuid4
 
 import pytest
@@ -29,7 +32,7 @@ from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 from catalog._node.access.known_tokens import KnownTokens
 from catalog._node.access.server import AccessServer
 from catalog._node.lookups import Lookups
-from catalog._registry.access.audit import Request, open_audit
+from catalog._registry.access.audit import Audit, Request, open_audit
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Token
 from catalog._registry.keys.part import Keys
@@ -81,6 +84,60 @@ async def test_a_client_agent_sees_new_tokens_and_permissions_at_once(
             await client.call(AgentStatus.inspect)
         await agent.with_token(ROOT).do(Tokens.set_token, evolve(token, policies=policies))
     await client.call(AgentStatus.inspect)
+
+
+@pytest.fixture
+async def resolved(agent, monkeypatch):
+    """A token that the server has resolved. No watch tells the server of its changes."""
+    monkeypatch.setattr(KnownTokens, "_watch", lambda *_: trio.Event().wait())
+    while not agent.node.server.was_current:  # noqa: ASYNC110 - there is no event
+        await trio.sleep(0.02)
+    token = await create(agent, {"agent_prefix": {"": {"policy": "read"}}}, expires=time() + 3600)
+    await agent.with_token(token.secret).call(AgentStatus.inspect)
+    return token
+
+
+async def test_a_server_resolves_a_token_once_for_each_entry(agent, resolved, monkeypatch):
+    """Each request checks its token twice."""
+    ask, secrets = KnownTokens._ask, []
+
+    async def counted(known, secret, *, fresh):
+        secrets.append(secret)
+        return await ask(known, secret, fresh=fresh)
+
+    monkeypatch.setattr(KnownTokens, "_ask", counted)
+    raft = agent.node.server.raft
+    before = raft.applied_index
+    for _ in range(20):
+        await agent.with_token(resolved.secret).call(AgentStatus.inspect)
+    assert secrets.count(resolved.secret) <= 2 * (raft.applied_index - before)
+
+
+async def test_a_server_denies_the_first_request_after_a_revocation(agent, resolved):
+    """That holds for a permission, and for the whole token."""
+    user, root = agent.with_token(resolved.secret), agent.with_token(ROOT)
+    await root.do(Tokens.delete_policy, resolved.policies[0])
+    with pytest.raises(PermissionDenied, match="agent:read"):
+        await user.call(AgentStatus.inspect)
+    await root.do(Tokens.delete_token, resolved.accessor)
+    with pytest.raises(TokenNotFound):
+        await user.call(AgentStatus.inspect)
+
+
+async def test_a_resolved_token_expires_without_an_entry(agent, resolved, monkeypatch):
+    """The leader deletes it only later."""
+    monkeypatch.setattr(agent.node.access._authorizer, "wall_clock", lambda: resolved.expires)
+    with pytest.raises(TokenNotFound):
+        await agent.with_token(resolved.secret).call(AgentStatus.inspect)
+
+
+async def test_each_request_with_a_resolved_token_is_audited(agent, resolved, monkeypatch):
+    """Only the token is remembered, and not the decision."""
+    lines: Queue[LogRecord] = Queue()
+    monkeypatch.setattr(agent.node.access._authorizer, "_audit", Audit(lines))
+    for _ in range(3):
+        await agent.with_token(resolved.secret).call(AgentStatus.inspect)
+    assert 3 == sum(resolved.accessor in line.msg for line in lines.queue)
 
 
 async def test_the_agents_token_survives_a_restart(agent, agents, acl, tmp_path, eventually):
