@@ -53,9 +53,7 @@ def unpack_release(folder: Path, version: str = PREVIOUS) -> Library:
     try:
         archive = subprocess.run(command, cwd=NEW.root, capture_output=True, check=True).stdout
     except (FileNotFoundError, subprocess.CalledProcessError):
-        pytest.skip(
-            f"it needs git and a clone with the commit {COMMITS[version]}, release {version}"
-        )
+        pytest.skip(f"it needs git and a clone with {COMMITS[version]}, release {version}")
     ZipFile(BytesIO(archive)).extractall(folder)
     metadata = folder / "src" / f"quorumkit-{version}.dist-info" / "METADATA"
     metadata.parent.mkdir()

@@ -80,6 +80,7 @@ USUAL_CALLS: dict[str, list[tuple[Any, ...]]] = {
     "registry": [
         ("services.register_agent", catalog.Node("a", "10.0.0.1")),
         ("services.register_service", "a", catalog.Service("a", checks=[catalog.TtlCheck(10)])),
+        ("sessions.destroy", "a"),
         ("sessions.create", SessionRecord("a", "a", ttl=10, lock_delay=2, node_checks=())),
         ("keys.acquire", "a", b"", "a"),
         ("tokens.set_policy", Policy(ID, "a", 'key_prefix "" { policy = "read" }')),

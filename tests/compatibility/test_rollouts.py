@@ -90,6 +90,7 @@ def is_predicted_to_complete(old: Release, new: Release) -> bool:
 
 @pytest.mark.parametrize("rollout", ROLLOUTS.values(), ids=ROLLOUTS)
 def test_check_upgrade_predicts_the_outcome(rollout):
+    """It gets the same call that the servers apply above."""
     assert rollout.completes == is_predicted_to_complete(rollout.old, rollout.new)
 
 
@@ -188,6 +189,7 @@ async def test_an_old_client_reads_renamed_fields_in_changed_rows(tmp_path):
 
 
 async def test_an_old_client_agent_reads_renamed_fields(autojump_clock):
+    """That holds after each step of a registry's rollout."""
     old, old_user = shop_of(attrs_row, catalog.BaseRegistry, "mail", "credit")
     new, _ = shop_of(attrs_row, catalog.BaseRegistry, "email", "balance")
     eva = old_user(name="eva", mail="e@example.com", credit=70)

@@ -118,6 +118,7 @@ async def test_the_only_server_upgrades_before_it_starts(tmp_path):
 
 
 def test_one_run_of_entries_can_cross_the_activation():
+    """Runs are split differently on each server, so the version must change within one."""
     machine = Replicated(Witness())
     activation = machine.encode_library_version(with_schema=True)
 
@@ -166,6 +167,7 @@ async def test_an_older_backup_is_loaded_with_read_only_rows(cluster, tmp_path):
 
 
 def test_a_table_has_its_former_repr_until_the_version_rises():
+    """A command may put it into its result or its error."""
     assert "Table(_rows={'a': 1})" == run_at_library_version(1, repr, Table({"a": 1}))
     assert "Table({'a': 1})" == repr(Table({"a": 1}))
 

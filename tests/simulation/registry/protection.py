@@ -186,7 +186,7 @@ async def _expect_denials(agent: Agent) -> None:
         ("Open", partial(agent.call, AgentStatus.inspect)),
         ("Open", partial(agent.register, Service("intruder"))),
         ("Open", partial(agent.put, "intruder", b"")),
-        ("Bootstrap", partial(agent.call, AccessServer.bootstrap, "")),
+        ("Bootstrap", lambda: agent.call(AccessServer.bootstrap)),
     ):
         with suppress(PermissionDenied):
             await attempt()
