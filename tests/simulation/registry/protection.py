@@ -182,12 +182,13 @@ class Operator:
 
 async def _expect_denials(agent: Agent) -> None:
     """Raise `Violation` if a stranger gets in, or the error of an outage."""
-    for promise, attempt in (
+    attempts: tuple[tuple[str, Callable[[], Awaitable[object]]], ...] = (
         ("Open", partial(agent.call, AgentStatus.inspect)),
         ("Open", partial(agent.register, Service("intruder"))),
         ("Open", partial(agent.put, "intruder", b"")),
-        ("Bootstrap", lambda: agent.call(AccessServer.bootstrap)),
-    ):
+        ("Bootstrap", partial(agent.call, AccessServer.bootstrap)),
+    )
+    for promise, attempt in attempts:
         with suppress(PermissionDenied):
             await attempt()
             raise Violation(promise, f"{agent.site.id} allows {attempt}")
