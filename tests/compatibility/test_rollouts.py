@@ -256,3 +256,4 @@ async def test_a_rehearsal_shares_nothing_with_the_state(nursery, autojump_clock
     for replica in cluster.replicas.values():
         amount = await replica.read(lambda it: it.prices.cents["tea"]["amount"])
         assert {1: 5, 2: 500}[replica.server.statistics().version] == amount
+        assert replica.server.statistics().last_difference is None, "it needed a repair"

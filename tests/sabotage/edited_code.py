@@ -110,7 +110,7 @@ def constructor_changes_stored_values(patch):
 )
 def calls_before_the_migration(patch):
     """The only server answers from the unconverted state for half a second."""
-    patch.setattr("quorum._calls.releases._migrates_alone", lambda *_: False)
+    patch.setattr("quorum._calls.releases._upgrades_alone", lambda *_: False)
 
 
 @broken(Named(EDITED + "test_a_server_at_rest_starts_with_an_edit_after_a_power_cut"))

@@ -52,8 +52,8 @@ async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_
     async with open_cluster(Films, servers=1, clients=0) as cluster:
         await servers_after_a_while(cluster)
         for kind, lacks in (
-            (Songs, "s4 lacks the command 'books.pop' and 3 more"),
-            (Books, "s4 lacks the command 'films.pop' and 1 more"),
+            (Songs, "s4 lacks the command 'books.clear' and 5 more"),
+            (Books, "s4 lacks the command 'films.clear' and 2 more"),
         ):
             node = await cluster.start("s4", kind)
             assert "s4" not in await servers_after_a_while(cluster)
@@ -77,7 +77,7 @@ async def test_a_server_that_left_does_not_return_below_the_active_version(autoj
         await cluster.start("s3")
 
         assert "s3" not in await servers_after_a_while(cluster)
-        assert "s3 lacks the command 'films.pop'" in caplog.text
+        assert "s3 lacks the command 'films.clear'" in caplog.text
 
 
 @pytest.mark.long
