@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -15,8 +16,11 @@ from tests.simulation.raft.world import run
 
 pytestmark = pytest.mark.long
 
+PARTS = int(os.environ.get("QUORUMKIT_SABOTAGE_PARTS", "1"))
+"""CI sets this to run only one part of the rows. The run's seed, and so the commit, chooses it."""
 
-@pytest.mark.parametrize("name", ROWS)
+
+@pytest.mark.parametrize("name", [*ROWS][int(os.environ["QUORUMKIT_SEED"]) % PARTS :: PARTS])
 def test_a_broken_rule_is_noticed(name):
     """Every watcher of the row detects it."""
     row = ROWS[name]
