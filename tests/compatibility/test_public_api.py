@@ -18,12 +18,18 @@ pytestmark = pytest.mark.long
 PACKAGES = ("quorum", "rumor", "catalog", "quorumkit", "catalog_balancer", "quorum_sqlite")
 IGNORED = ("ATTRIBUTE_CHANGED_VALUE", "CLASS_REMOVED_BASE")
 """Moving a private module causes these too."""
+ANNOUNCED = (
+    ".AccessServer.__init__",  # it is exported for its offered methods
+    ".AccessServer.set_report_only",  # only the replicated state has the mode now
+)
+"""The changes that the changelog lists. Empty this after a release."""
 
 
 def breaking_changes(old: Path, new: Path) -> list[str]:
     """Return a line for each change between two folders of a package that can break a program."""
     found = import_module("griffe").find_breaking_changes(load(old), load(new))
-    return [one.explain() for one in found if one.kind.name not in IGNORED]
+    relevant = (one for one in found if one.kind.name not in IGNORED)
+    return [one.explain() for one in relevant if not one.obj.path.endswith(ANNOUNCED)]
 
 
 def load(package: Path) -> Any:

@@ -164,7 +164,11 @@ class Wan:
             )
 
     async def tunnel(
-        self, there: str, accept: Callable[[], Awaitable[trio.abc.Stream]], *, for_program: bool
+        self,
+        there: str,
+        accept: Callable[[], Awaitable[trio.abc.Stream]],
+        *,
+        for_program: bool = False,
     ) -> None:
         """Copy the bytes between a client and another data centre, until either end closes.
 

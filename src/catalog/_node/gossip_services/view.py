@@ -59,9 +59,9 @@ class GossipView:
         config: AgentConfig,
         gossip: rumor.Agent,
         agents: KnownAgents,
-        is_allowed: Callable[[str], bool],
+        is_allowed: Callable[[str], bool] | None = None,
     ) -> None:
-        self._is_allowed = is_allowed
+        self._is_allowed = is_allowed or config.acl.allows_gossip
         self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
         """The instances by the name of their service in lower case."""
         self.indexes: dict[Topic, int] = {}
