@@ -13,7 +13,7 @@ import multiprocessing
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -235,3 +235,9 @@ def _in_a_process(function: Callable[..., None], *arguments: Any) -> int | None:
         process.join()
     status: int | None = process.exitcode
     return status
+
+
+def rows_of_this_run(names: Iterable[str]) -> list[str]:
+    """Return all rows, or in CI one part of them. The run's seed, and so the commit, chooses it."""
+    parts = int(os.environ.get("QUORUMKIT_SABOTAGE_PARTS", "1"))
+    return [*names][int(os.environ["QUORUMKIT_SEED"]) % parts :: parts]

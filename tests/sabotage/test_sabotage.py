@@ -3,24 +3,20 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 
 import pytest
 
 from tests.sabotage.__main__ import main
 from tests.sabotage.mixes import CHANGES, CRASHES, PAUSES
-from tests.sabotage.rows import ROOT, Row, Seeds
+from tests.sabotage.rows import ROOT, Row, Seeds, rows_of_this_run
 from tests.sabotage.table import CHAPTERS, ROWS, all_rows
 from tests.simulation.raft.world import run
 
 pytestmark = pytest.mark.long
 
-PARTS = int(os.environ.get("QUORUMKIT_SABOTAGE_PARTS", "1"))
-"""CI sets this to run only one part of the rows. The run's seed, and so the commit, chooses it."""
 
-
-@pytest.mark.parametrize("name", [*ROWS][int(os.environ["QUORUMKIT_SEED"]) % PARTS :: PARTS])
+@pytest.mark.parametrize("name", rows_of_this_run(ROWS))
 def test_a_broken_rule_is_noticed(name):
     """Every watcher of the row detects it."""
     row = ROWS[name]

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.sabotage.registry import ROWS
+from tests.sabotage.rows import rows_of_this_run
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ROWS)
+@pytest.mark.parametrize("name", rows_of_this_run(ROWS))
 def test_the_simulator_notices(name: str) -> None:
     """A broken rule violates an invariant that depends on it."""
     assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]

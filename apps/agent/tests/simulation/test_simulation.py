@@ -6,6 +6,7 @@ import pytest
 
 from apps.agent.tests.simulation.sabotage import ROWS
 from apps.agent.tests.simulation.users import AgentWorkload, DnsUsers
+from tests.sabotage.rows import rows_of_this_run
 from tests.simulation.registry import outages
 from tests.simulation.registry.wan import federation
 
@@ -34,7 +35,7 @@ def test_dns_is_right_during_outages(seed: int, datacenters: int) -> None:
     assert report.counts["DNS: failed"]
 
 
-@pytest.mark.parametrize("name", ROWS)
+@pytest.mark.parametrize("name", rows_of_this_run(ROWS))
 def test_a_broken_rule_is_noticed(name: str) -> None:
     """Every watcher of the row detects it."""
     assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
