@@ -56,8 +56,8 @@ from quorum.errors import (
 )
 from quorum.net._client_port import ClientPort
 from quorum.net._link import Link
-from quorum.pending._futures import differs
 from quorum.storage import Storage
+from quorumkit._errors import reason_of
 from quorumkit._nursery import background_tasks
 from quorumkit._waiting_room import WaitingRoom
 
@@ -454,8 +454,8 @@ async def _until_stopped(request: Callable[..., Awaitable[R]], *arguments: Any) 
     """Make an attempt. A server that has stopped or differs may stay so, so do not retry."""
     try:
         return await request(*arguments)
-    except StateDiffers:
-        raise FinalError(_differs) from None
+    except StateDiffers as error:
+        raise FinalError(partial(_differs, reason=reason_of(error))) from None
     except Stopped as error:
         raise FinalError(partial(_stopped, kind=type(error))) from None
 
@@ -539,5 +539,6 @@ async def _expire(part: Replica[Expiring]) -> None:
     )
 
 
-def _differs(in_doubt: bool) -> Exception:  # noqa: FBT001 - see FinalError
-    return indeterminate("this server answers no more", differs()) if in_doubt else differs()
+def _differs(in_doubt: bool, *, reason: str) -> Exception:  # noqa: FBT001 - see FinalError
+    error = StateDiffers(reason)
+    return indeterminate("this server answers no more", error) if in_doubt else error

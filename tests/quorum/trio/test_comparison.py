@@ -94,7 +94,7 @@ class NewItem:
 
 @define
 class New:
-    """The newer release, whose command even changes a new field."""
+    """The newer release. `tests/compatibility/test_rollouts.py` has one that fills a new field."""
 
     total: int = 0
     calls: int = 0
@@ -102,9 +102,8 @@ class New:
 
     @command
     def add(self) -> None:
-        """Store an item, and count the calls after the third."""
+        """Store an item."""
         self.items.append(NewItem(1, name="tea"))
-        self.calls += len(self.items) > 3
 
 
 class Total(CommandMachine):
