@@ -52,7 +52,7 @@ from quorum._bench.show import (
     duration_text,
     numbers,
 )
-from quorumkit._secret import FILE_VARIABLE, new_secret
+from quorumkit._tls.secret import FILE_VARIABLE, new_secret
 
 WARM_UP = 0.25
 """The time before each measurement, as a part of it."""

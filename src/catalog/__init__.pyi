@@ -18,13 +18,12 @@ from catalog._client.keep import KeptRow as KeptRow
 from catalog._client.locks import Held as Held
 from catalog._client.locks import LiveSession as LiveSession
 from catalog._client.subscriptions import Subscription as Subscription
+from catalog._cluster.open_replica import open_replica as open_replica
 from catalog._config.access import AccessConfig as AccessConfig
 from catalog._config.agent import AgentConfig as AgentConfig
 from catalog._config.autopilot import AutopilotConfig as AutopilotConfig
 from catalog._config.tls import Trust as Trust
 from catalog._members import Member as Member
-from catalog._node.replicated import open_replica as open_replica
-from catalog._port.offers import offered as offered
 from catalog._registry.base import BaseRegistry as BaseRegistry
 from catalog._registry.calls import Reply as Reply
 from catalog._registry.kept import Holder as Holder
@@ -45,6 +44,7 @@ from catalog._registry.services.values import View as View
 from catalog._registry.standard import Registry as Registry
 from catalog._registry.transactions import Aborted as Aborted
 from catalog._registry.transactions import Outcome as Outcome
+from catalog._rpc.offers import offered as offered
 from catalog._servers.options import Consistency as Consistency
 from catalog._servers.options import ReadOptions as ReadOptions
 from catalog._standard import open_catalog as open_catalog

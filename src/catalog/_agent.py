@@ -14,7 +14,7 @@ from catalog._node.running import RunningNode
 from catalog._servers.servers import Servers
 from catalog._statistics import NodeStatistics
 from catalog.errors import NoLeader
-from quorumkit._addresses import format_address
+from quorumkit._net.addresses import format_address
 
 LeaderWork: TypeAlias = Callable[[Any], Any]
 """See `on_leader` of `open_catalog`. With `catalog.aio` or `catalog.blocking` it gets their

@@ -33,8 +33,6 @@ from catalog._members import Member
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
 from catalog._node.subscribers import Subscribers
-from catalog._port.connections import Connections
-from catalog._port.handshake import Handshake
 from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import Reply
 from catalog._registry.keys.part import Keys
@@ -52,13 +50,15 @@ from catalog._registry.sessions.values import Behaviour, SessionRecord
 from catalog._registry.standard import Registry
 from catalog._registry.steps import Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps
+from catalog._rpc.connections import Connections
+from catalog._rpc.handshake import Handshake
 from catalog._servers.options import Consistency, ReadOptions
 from catalog.errors import ConfigError, PermissionDenied, TokenNotFound
 from catalog.limits import WAIT_SECONDS_MAX
-from quorumkit._addresses import address_list
-from quorumkit._nursery import shielded_tasks
-from quorumkit._secret import read_secret
+from quorumkit._net.addresses import address_list
 from quorumkit._system import require_trio
+from quorumkit._tasks.nursery import shielded_tasks
+from quorumkit._tls.secret import read_secret
 
 T = TypeVar("T")
 

@@ -49,14 +49,14 @@ from catalog.aio import leader_facade as asyncio_leader
 from catalog.blocking import leader_facade as thread_leader
 from catalog.errors import CatalogError, ConfigError
 from quorum.program import add_application, load_object, run_program
-from quorumkit._addresses import WILDCARDS, format_address, parse_address
 from quorumkit._bridge.user_functions import UserLoop, in_thread, is_async
 from quorumkit._collector import short_collections
 from quorumkit._durable_files import fixed_path
-from quorumkit._nursery import background_tasks
-from quorumkit._secret import FILE_VARIABLE, VARIABLE
+from quorumkit._net.addresses import WILDCARDS, format_address, parse_address
 from quorumkit._settings import from_table
 from quorumkit._system import switch_threads_often
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
 from rumor import RumorError
 
 JOIN_SECONDS: Final = 365 * 86400.0

@@ -21,7 +21,7 @@ from catalog._node.control import Reloader
 from catalog._node.running import NodeOptions
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
-from quorumkit._addresses import format_address
+from quorumkit._net.addresses import format_address
 from quorumkit._system import require_trio
 
 

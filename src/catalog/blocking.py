@@ -31,11 +31,11 @@ from catalog import _facades as facades
 from catalog import _standard as standard
 from catalog._client import locks, subscriptions
 from catalog._client.keep import KeepCommand
+from catalog._cluster import open_replica as replicated
 from catalog._facades import R_co
-from catalog._node import replicated
-from catalog._port.offers import Method
 from catalog._registry.calls import Reply
 from catalog._registry.services.values import Change, View
+from catalog._rpc.offers import Method
 from catalog._servers.options import ReadOptions
 from quorumkit._bridge.callers import Facade, as_async, immediate, no_facade
 from quorumkit._bridge.from_threads import (

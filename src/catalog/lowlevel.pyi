@@ -15,9 +15,6 @@ from catalog._node.local.registrations import NODE_MAINTENANCE as NODE_MAINTENAN
 from catalog._node.local.registrations import SERVICE_MAINTENANCE as SERVICE_MAINTENANCE
 from catalog._node.running import RunningNode as RunningNode
 from catalog._node.server import RunningServer as RunningServer
-from catalog._port.offers import CALLER_ADDRESS as CALLER_ADDRESS
-from catalog._port.offers import AgentCall as AgentCall
-from catalog._port.offers import call_of as call_of
 from catalog._registry.access.authorizer import permissions_of as permissions_of
 from catalog._registry.access.part import keep_protection as keep_protection
 from catalog._registry.access.rules import NAMED as NAMED
@@ -37,6 +34,9 @@ from catalog._registry.services.tables import NodeRow as NodeRow
 from catalog._registry.services.tables import service_topic as service_topic
 from catalog._registry.sessions.part import require_session as require_session
 from catalog._registry.timers import Timers as Timers
+from catalog._rpc.offers import CALLER_ADDRESS as CALLER_ADDRESS
+from catalog._rpc.offers import AgentCall as AgentCall
+from catalog._rpc.offers import call_of as call_of
 from catalog._servers.no_ops import is_no_op as is_no_op
 from catalog._servers.servers import Servers as Servers
 from catalog._statistics import Gauge as Gauge

@@ -17,7 +17,7 @@ from quorumkit._bridge.callers import Callers, MakeError
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
 from quorumkit._bridge.portal import Portal, with_portal
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 LEADER_SECONDS_MAX: Final = 60.0
 """The time after which `leader` gives up."""

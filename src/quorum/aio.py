@@ -30,7 +30,7 @@ from quorum._replica.replica import Replica as TrioReplica
 from quorum._replica.replica import open_replica as trio_open_replica
 from quorum._replica.serve import serve as trio_serve
 from quorum._trio.server import Server as TrioServer
-from quorum._trio.server import open_server as trio_open_server
+from quorum._trio.startup import open_server as trio_open_server
 from quorumkit._bridge.callers import Facade, as_async, immediate
 from quorumkit._bridge.from_asyncio import (
     AsyncioCallers,

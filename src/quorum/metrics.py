@@ -28,9 +28,9 @@ from quorum._core.raft import Statistics
 from quorum._facades import ServerFacade
 from quorum._trio.counters import LATENCY_BOUNDS, CallMeter, Counters
 from quorum._trio.server import Server, call_meters, certificate_expiry
-from quorum.batteries._job_metrics import exported_jobs
-from quorumkit._certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
+from quorum.batteries._scheduling.metrics import exported_jobs
 from quorumkit._extras import from_extra
+from quorumkit._tls.certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
 
 with from_extra("metrics"):
     from prometheus_client import CollectorRegistry

@@ -15,8 +15,8 @@ import trio
 
 from quorum._trio.server import Server
 from quorum.health import check
-from quorumkit._handshakes import Handshakes
-from quorumkit._listeners import open_tcp_listeners, peer_host
+from quorumkit._net.handshakes import Handshakes
+from quorumkit._net.listeners import open_tcp_listeners, peer_host
 
 __all__ = ["serve_monitoring"]
 

@@ -30,10 +30,8 @@ from quorum.errors import ConfigError, QuorumError
 from quorum.monitoring import serve_monitoring
 from quorum.net._tcp import TcpLinks
 from quorum.settings import Settings
-from quorumkit._addresses import WILDCARDS, Address, format_address, parse_address
 from quorumkit._durable_files import fixed_path
-from quorumkit._nursery import background_tasks
-from quorumkit._secret import FILE_VARIABLE, VARIABLE
+from quorumkit._net.addresses import WILDCARDS, Address, format_address, parse_address
 from quorumkit._system import (
     RELOAD_SIGNALS,
     STOP_SIGNALS,
@@ -42,6 +40,8 @@ from quorumkit._system import (
     signals_named,
     suspend,
 )
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
 
 __all__ = ["add_application", "load_object", "run_program"]
 

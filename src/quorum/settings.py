@@ -46,7 +46,7 @@ from quorum.storage._disk import RealDisk
 from quorum.storage._founding import forget_init, is_new, wants_to_found
 from quorum.storage._journal_files import first_opening
 from quorum.storage._journal_storage import JournalStorage
-from quorumkit._addresses import (
+from quorumkit._net.addresses import (
     WILDCARDS,
     Address,
     address_list,
@@ -55,9 +55,9 @@ from quorumkit._addresses import (
     is_localhost,
     parse_address,
 )
-from quorumkit._listeners import wildcard_host
-from quorumkit._secret import FILE_VARIABLE, VARIABLE
+from quorumkit._net.listeners import wildcard_host
 from quorumkit._settings import from_table, read
+from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
 
 __all__ = ["Parts", "Settings", "load_settings"]
 

@@ -19,10 +19,10 @@ from zlib import crc32
 
 import trio
 
-from quorumkit._addresses import check_address, format_address, is_srv_name, parse_address
 from quorumkit._dialler.on_trio import look_up
 from quorumkit._dialler.policy import LOOKUP_SECONDS_MAX
-from quorumkit._listeners import plain_host
+from quorumkit._net.addresses import check_address, format_address, is_srv_name, parse_address
+from quorumkit._net.listeners import plain_host
 from rumor._core.messages import Address
 from rumor._errors import ConfigError
 

@@ -33,8 +33,8 @@ from zlib import crc32
 import cbor2
 from attrs import astuple, define, field
 
+from quorumkit._net.versions import check_header
 from quorumkit._system import sync_directory, sync_file
-from quorumkit._versions import check_header
 from rumor._core.messages import Address, EventCount, Incarnation, Name
 from rumor._errors import ConfigError, ProtocolError
 from rumor.wire._codec import loads

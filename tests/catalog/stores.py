@@ -12,8 +12,8 @@ import attrs
 import quorum
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
+from quorum._machine.running import Running, context_of
 from quorum._objects.guarded import check_call, run_as
-from quorum._objects.running import Running, context_of
 from quorum._objects.topics import Topic, noting_reads
 
 P = ParamSpec("P")

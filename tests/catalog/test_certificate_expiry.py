@@ -11,7 +11,7 @@ from cryptography import x509
 
 from catalog._config.access import AccessConfig
 from catalog._config.agent import AgentConfig
-from quorumkit._certificates import CertificateExpiry, Certificates
+from quorumkit._tls.certificates import CertificateExpiry, Certificates
 
 
 def issue(directory: Path, authority: trustme.CA, not_after: datetime) -> Certificates:

@@ -29,7 +29,7 @@ from quorum._core.messages import SnapshotMark
 from quorum._machine.session_snapshot import Image, Limits, pack
 from quorum.batteries import Counter
 from quorum.storage._snapshot_file import pack_snapshot_head
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 from tests.catalog.test_replicated import FAST, free_address
 
 ROOT = str(uuid4())

@@ -10,7 +10,7 @@ from catalog._cluster.keyring import load_keyring
 from catalog._config.open_ports import agent_warnings, check_protection
 from catalog.operator import KeyAction, Membership
 from quorumkit import free_ports
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 from tests.quorum.net.helpers import wait_until
 
 OLD, NEW = new_secret(), new_secret()

@@ -11,7 +11,7 @@ from catalog.blocking import open_catalog
 from quorum import blocking
 from quorum.batteries import Table
 from quorumkit import free_ports
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 from tests.quorum import test_program
 from tests.quorum.test_program import client, result
 

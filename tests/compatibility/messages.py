@@ -6,16 +6,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from catalog._port import channel
-from catalog._port.codec import encode_call
-from catalog._port.handshake import Hello
-from catalog._port.offers import call_of
+from catalog._rpc import channel
+from catalog._rpc.codec import encode_call
+from catalog._rpc.handshake import Hello
+from catalog._rpc.offers import call_of
 from catalog.operator import AgentStatus
 from quorum._core import messages as raft
 from quorum._remote import protocol
 from quorum.net import wire
 from quorum.net._framing import FrameReader, frame
-from quorumkit._versions import Versions
+from quorumkit._net.versions import Versions
 from rumor._core import messages as gossip
 from rumor._core.record_set import RecordChange, RecordDelta, RecordVersion
 from rumor.wire._codec import LENGTH_BYTES, Wire, encode

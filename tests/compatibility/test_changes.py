@@ -20,7 +20,7 @@ from catalog.operator import Operator
 from catalog.testing import open_cluster
 from quorum._objects.commands import command_of
 from quorum.batteries import Table
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 from tests.quorum.calls.test_releases import Cluster
 
 NAMES = ("s1", "s2", "s3")

@@ -11,22 +11,22 @@ from attrs import evolve
 import quorum
 import rumor
 from catalog import NoServers
-from catalog._port import handshake
-from catalog._port.connections import Connections
-from catalog._port.serving import Serving
+from catalog._rpc import handshake
+from catalog._rpc.connections import Connections
+from catalog._rpc.serving import Serving
 from catalog.operator import Operator
 from quorum._remote import protocol, service
 from quorum._remote.core import connection as client_connection
 from quorum.net import _connection as connection
 from quorum.net import _identities as identities
 from quorum.net import wire
-from quorumkit._nursery import background_tasks
-from quorumkit._versions import Versions
+from quorumkit._net.versions import Versions
+from quorumkit._tasks.nursery import background_tasks
 from rumor._trio import opening
 from rumor._trio.memory import MemoryNetwork
 from rumor.wire import _codec as codec
 from tests.catalog.conftest import Agents
-from tests.catalog.port.desk import Desk, serve
+from tests.catalog.rpc.desk import Desk, serve
 from tests.quorum.remote.test_client import App, Servers
 
 ADDITIONS = b"\xff\x00a field of a later release".ljust(255)

@@ -14,7 +14,7 @@ import quorum
 import rumor._snapshot
 from catalog._cluster.keyring import load_keyring
 from catalog._cluster.remembered import RememberedMembers
-from catalog._port.channel import PING
+from catalog._rpc.channel import PING
 from quorum._cli.app import main
 from quorum._core.messages import Message
 from quorum.batteries import Schedules, every

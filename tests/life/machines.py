@@ -15,7 +15,7 @@ from typing import Any
 import psutil
 from attrs import Factory, define, field, frozen
 
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 from tests.life.waiting import PATIENCE, Failure, NotYet, wait_until
 
 SECRET = new_secret()

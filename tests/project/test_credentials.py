@@ -20,16 +20,16 @@ import truststore
 import catalog
 import quorum
 from catalog._config.agent import DEFAULT_CLUSTER
-from catalog._port import handshake
+from catalog._rpc import handshake
 from quorum._remote import protocol
 from quorum.batteries import Counter
 from quorum.net._framing import MAGIC, PREFIX, frame
 from quorum.net._tls import SecretTls
 from quorum.net.wire import Hello, encode_hello
 from quorumkit import free_ports
-from quorumkit._addresses import parse_address
-from quorumkit._secret import new_secret
-from quorumkit._tls_contexts import PrivateContext
+from quorumkit._net.addresses import parse_address
+from quorumkit._tls.secret import new_secret
+from quorumkit._tls.tls_contexts import PrivateContext
 
 SECRET, CLUSTER = new_secret(), DEFAULT_CLUSTER
 SERVER, CLIENT = ("ann", "eve", "server.dc1.catalog"), ("eve", "web", "user.dc1.catalog")
@@ -193,10 +193,10 @@ async def test_unfinished_handshakes_shut_nobody_out(
 ):
     """The oldest ones make room, and none takes the place of a client."""
     for limit in (
-        "quorumkit._handshakes.HANDSHAKES_MAX",
+        "quorumkit._net.handshakes.HANDSHAKES_MAX",
         "quorum.net._client_port.CLIENTS_MAX",
         "quorum.net._tcp.CONNECTIONS_MAX",
-        "catalog._port.serving.CONNECTIONS_MAX",
+        "catalog._rpc.serving.CONNECTIONS_MAX",
     ):
         monkeypatch.setattr(limit, 4)
 

@@ -13,7 +13,7 @@ from quorum.batteries import Counter, Schedules
 from quorum.metrics import exported, exported_jobs
 from quorum.settings import load_settings
 from quorum.testing import open_cluster
-from quorumkit._certificates import EXPIRY_METRIC
+from quorumkit._tls.certificates import EXPIRY_METRIC
 from rumor import open_agent
 from rumor.metrics import families
 

@@ -21,7 +21,7 @@ from quorum import ConfigError, _application, blocking
 from quorum._cli.app import main
 from quorum.errors import MachineFailed
 from quorumkit import free_ports
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 from tests.docs.test_web_applications import PATIENT, ROOT, wait_until
 from tests.quorum.net.test_tls import Issuer
 

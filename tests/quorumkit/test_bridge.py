@@ -31,7 +31,7 @@ from quorumkit._bridge.from_threads import (
 )
 from quorumkit._bridge.from_threads import open_facade as threads_entered
 from quorumkit._bridge.portal import interrupted, not_started, open_portal
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 PATIENCE = 30.0
 

@@ -9,7 +9,7 @@ import pytest
 
 from quorum._objects.commands import encode
 from quorum.lowlevel import Replicated
-from tests.quorum.objects.test_mismatches import Shop, last_result
+from tests.quorum.values.test_mismatches import Shop, last_result
 
 PRELUDE = """
 import gc, sys
@@ -78,7 +78,7 @@ def test_connections_that_were_frozen_leave_nothing_behind(tmp_path):
         from quorumkit import free_ports
         from quorum import blocking
         from quorum.batteries import Dict
-        from quorumkit._secret import new_secret
+        from quorumkit._tls.secret import new_secret
 
         CLIENTS = '''if True:
             import contextlib, sys

@@ -21,8 +21,8 @@ import catalog
 import quorum
 import rumor
 from quorum import aio, blocking
-from quorum._objects import cattrs_types
-from quorum._objects.conversion import Form
+from quorum._values import cattrs_types
+from quorum._values.conversion import Form
 from quorum.batteries import Counter
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorum.storage._disk import RealDisk

@@ -9,13 +9,13 @@ from catalog._node.access.known_tokens import KnownTokens
 from catalog._node.access.replication import Replication
 from catalog._node.local.registrations import Registration
 from catalog._node.server import RunningServer
-from catalog._port import handshake
 from catalog._registry import transactions
 from catalog._registry.access.authorizer import CheckedCaller
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import Enforcement
 from catalog._registry.keys.values import KeyValue
+from catalog._rpc import handshake
 from quorum._objects.replicated_object import Replicated
 from quorum._remote.gate import Gate
 from tests.sabotage.rows import Named, broken
@@ -191,7 +191,7 @@ def report_only_opens_built_in_methods(patch):
 )
 def everybody_operates_a_self_forming_cluster(patch):
     """The agent's port of `open_replica` does not ask the class for its operators."""
-    patch.setattr("catalog._node.replicated._allows_operator", lambda *_: True)
+    patch.setattr("catalog._cluster.open_replica._allows_operator", lambda *_: True)
 
 
 @broken(Named(f"{MODE}the_first_table_turns_it_on_and_no_restart_turns_it_off"))

@@ -11,8 +11,8 @@ from quorum._calls.undo import Claim
 from quorum._core.extensions import clock, readiness
 from quorum._machine import local_errors
 from quorum._machine.sessions import Sessions
-from quorum._objects.active_schema import ActiveSchema
 from quorum._objects.replicated_object import Replicated
+from quorum._values.active_schema import ActiveSchema
 from quorum.batteries import Leases
 from quorum.batteries import _leases as leases
 from quorum.batteries import _lock as lock

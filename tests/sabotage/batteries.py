@@ -7,14 +7,13 @@ import trio
 from quorum._calls.undo import Claim
 from quorum._objects.batch_format import join_calls
 from quorum._remote.service import Service
-from quorum.batteries import _clock_vote as clock_vote
-from quorum.batteries import _job_records as job_records
-from quorum.batteries import _job_scheduler as job_scheduler
-from quorum.batteries import _job_worker as job_worker
 from quorum.batteries import _leases as leases
 from quorum.batteries import _lock as lock
-from quorum.batteries import _timetable as timetable
-from quorumkit._leased import Leased
+from quorum.batteries._scheduling import clock_vote, timetable
+from quorum.batteries._scheduling import records as job_records
+from quorum.batteries._scheduling import scheduler as job_scheduler
+from quorum.batteries._scheduling import worker as job_worker
+from quorumkit._tasks.leased import Leased
 from tests.sabotage.rows import Named, broken
 
 
@@ -90,7 +89,7 @@ def cancelled_waiter_keeps_its_place(patch):
     patch.setattr(lock._LockReference, "stop_waiting", sabotaged)
 
 
-JOBS = "tests/quorum/batteries/test_jobs.py::"
+JOBS = "tests/quorum/batteries/scheduling/test_jobs.py::"
 MONTH = Named(
     "tests/simulation/test_quorum_jobs.py::"
     "test_each_due_time_of_a_month_is_run_to_its_end_once[spring]"

@@ -6,7 +6,7 @@ from attrs import evolve
 
 from quorum._core import election
 from quorum._core.extensions import readiness
-from quorum._trio import clean_stop, replay_check, server
+from quorum._trio import clean_stop, replay_check, startup
 from tests.sabotage.api import Procedure
 from tests.sabotage.rows import Named, broken
 
@@ -21,7 +21,7 @@ async def _nothing(*_):
 @broken(Procedure("edit_commands", REWRITTEN))
 def log_applied_again_without_a_check(patch):
     """A server neither saves its state when it stops, nor checks its replay."""
-    patch.setattr(server, "command_code_of", lambda _: None)
+    patch.setattr(startup, "command_code_of", lambda _: None)
 
 
 @broken(Procedure("edit_commands", REWRITTEN))
@@ -31,19 +31,19 @@ def replay_not_checked(patch):
     async def no_record(*_):
         return None
 
-    patch.setattr(server, "load_record", no_record)
+    patch.setattr(startup, "load_record", no_record)
 
 
 @broken(Named(EDITED + "test_after_a_clean_stop_an_edit_only_affects_new_calls"))
 def state_not_saved_at_a_stop(patch):
     """A clean stop is the same as a crash."""
-    patch.setattr(server, "save_state", _nothing)
+    patch.setattr(startup, "save_state", _nothing)
 
 
 @broken(Named(EDITED + "test_a_server_that_joins_after_an_edit_runs_no_old_command"))
 def old_commands_sent_to_a_new_server(patch):
     """A restarted leader keeps the log before its snapshot."""
-    patch.setattr(server, "without_tail", lambda found, _record: found)
+    patch.setattr(startup, "without_tail", lambda found, _record: found)
 
 
 @broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
@@ -86,13 +86,13 @@ def ready_before_the_comparison(patch):
 @broken(Named(EDITED + "test_a_restarted_server_shows_its_state_without_a_leader"))
 def replay_waits_for_a_leader(patch):
     """A restarted server shows only its snapshot until a leader tells it what is committed."""
-    load = vars(server)["load_record"]
+    load = vars(startup)["load_record"]
 
     async def sabotaged(*arguments):
         record = await load(*arguments)
         return record and evolve(record, digests=record.digests[:1])
 
-    patch.setattr(server, "load_record", sabotaged)
+    patch.setattr(startup, "load_record", sabotaged)
 
 
 @broken(
@@ -100,7 +100,7 @@ def replay_waits_for_a_leader(patch):
 )
 def constructor_changes_stored_values(patch):
     """What a new converter or `__post_init__` makes of a stored value replaces that value."""
-    patch.setattr("quorum._objects.stored_records._has_value", lambda *_: True)
+    patch.setattr("quorum._values.stored_records._has_value", lambda *_: True)
 
 
 @broken(

@@ -20,7 +20,7 @@ from quorum.batteries import _containers as containers
 from quorum.batteries import _sizes as sizes
 from tests.sabotage.rows import Named, broken
 
-TYPES = "tests/quorum/objects/test_application_types.py::"
+TYPES = "tests/quorum/values/test_application_types.py::"
 SLOW = "tests/quorum/calls/test_slow_calls.py::"
 CLIENT = "tests/quorum/remote/test_client.py::"
 WATCHES = "tests/quorum/calls/test_watches.py::"
@@ -137,4 +137,4 @@ def patch_for_an_unconfirmed_base(patch):
 @broken(Named(PATCHES + "test_tokens_share_equal_results_and_never_see_each_others_rows"))
 def answer_shared_without_comparison(patch):
     """A token gets the answer that was encoded for another one."""
-    patch.setattr("quorum._objects.immutable._is_same", lambda *_: True)
+    patch.setattr("quorum._values.immutable._is_same", lambda *_: True)

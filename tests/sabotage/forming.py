@@ -9,7 +9,7 @@ from catalog._cluster.autopilot_task import Autopilot
 from catalog._cluster.bootstrap import advance
 from catalog._cluster.membership import Membership
 from catalog._cluster.status import AgentStatus
-from catalog._port.identity import ClusterIdentity
+from catalog._rpc.identity import ClusterIdentity
 from rumor.wire._codec import Wire
 from tests.sabotage.rows import Named, broken
 

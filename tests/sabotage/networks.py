@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from catalog._port.serving import _Calls
+from catalog._rpc.serving import _Calls
 from quorum import settings
 from quorumkit._dialler import policy
-from quorumkit._waiting_room import WaitingRoom
+from quorumkit._tasks.waiting_room import WaitingRoom
 from rumor._core import updates
 from tests.sabotage.replicas import COMPARISON
 from tests.sabotage.rows import Named, broken
@@ -13,7 +13,7 @@ from tests.sabotage.rows import Named, broken
 DIALLER = "tests/quorumkit/test_dialler.py::test_"
 BEHIND = "tests/catalog/servers/test_behind.py::test_"
 CONFLICTS = "tests/rumor/core/test_conflicts.py::test_"
-SLOW = "tests/catalog/port/test_unresponsive.py::test_a_slow_"
+SLOW = "tests/catalog/rpc/test_unresponsive.py::test_a_slow_"
 LISTENING = "test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses"
 
 

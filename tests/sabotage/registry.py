@@ -33,8 +33,8 @@ from catalog._registry.transactions import Transactions, _attempt
 from catalog._servers.copies import Copy
 from catalog._servers.options import Consistency
 from catalog._servers.servers import Results, Servers, nothing
+from quorum._machine.running import RUNNING
 from quorum._objects import replicated_object
-from quorum._objects.running import RUNNING
 from tests.sabotage import api, datacenters
 from tests.sabotage.registry_runs import RegistryRuns, named
 from tests.sabotage.rows import Row, broken
@@ -257,10 +257,10 @@ def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("catalog._turns.TURNS_PER_ROUND", sys.maxsize)
 
 
-@broken(named("port/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
+@broken(named("rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The agent's port decodes CBOR tags, some of which take seconds."""
-    patch.setattr("catalog._port.codec.options_for_values", lambda _size: {})
+    patch.setattr("catalog._rpc.codec.options_for_values", lambda _size: {})
 
 
 # --- copies and subscriptions -----------------------------------------------------------------
@@ -276,7 +276,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
 @broken(named("servers/test_behind.py::test_a_subscription_goes_on_at_another_server"))
 def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
     """A copy stays with its server while that is behind, and takes its silence for no news."""
-    patch.setattr("quorumkit._waiting_room.WaitingRoom.send_away", lambda *_: None)
+    patch.setattr("quorumkit._tasks.waiting_room.WaitingRoom.send_away", lambda *_: None)
     patch.setattr(Results, "connected", property(lambda _: True))
 
 

@@ -8,11 +8,11 @@ from quorum import Moment
 from quorum._calls import retry
 from quorum._core.extensions import versions
 from quorum._machine import state_machine
-from quorum._objects.active_schema import ActiveSchema, release_of
 from quorum._objects.replicated_object import Replicated
-from quorum._objects.translation import Translator
 from quorum._replica import replica
 from quorum._trio import applier
+from quorum._values.active_schema import ActiveSchema, release_of
+from quorum._values.translation import Translator
 from tests.sabotage.rows import Named, broken
 
 TESTS = "tests/quorum/calls/test_releases.py"
@@ -134,7 +134,7 @@ def stored_values_dropped(patch):
 @broken(Named(f"{EDITS}::test_after_a_clean_stop"))
 def renumbered_enum_overlooked(patch):
     """Reads a stored member of an enum as the one that has its number now."""
-    patch.setattr("quorum._objects.translation._has_moved", lambda *_: False)
+    patch.setattr("quorum._values.translation._has_moved", lambda *_: False)
 
 
 @broken(Named(f"{COMMANDS}::test_calls_that_reach_a_moment_share_no_index"))

@@ -8,15 +8,15 @@ from quorum._core import lease
 from quorum._core.extensions import comparison, outvoted
 from quorum._core.raft import Raft
 from quorum._machine import local_errors
-from quorum._objects import object_graph
-from quorum._objects.translation import Translator
 from quorum._trio.offloader import Offloader
+from quorum._values import object_graph
+from quorum._values.translation import Translator
 from tests.sabotage.rows import Named, broken
 
 ERRORS = "tests/quorum/machine/test_local_errors.py::"
-SHARED = "tests/quorum/objects/test_shared_objects.py::"
-LAYOUTS = "tests/quorum/objects/test_layouts.py::"
-COLUMNS = "tests/quorum/objects/test_columns.py::"
+SHARED = "tests/quorum/values/test_shared_objects.py::"
+LAYOUTS = "tests/quorum/values/test_layouts.py::"
+COLUMNS = "tests/quorum/values/test_columns.py::"
 COMPARISON = "tests/quorum/trio/test_comparison.py::"
 OUTVOTED = "tests/quorum/core/extensions/test_outvoted.py::"
 
@@ -42,20 +42,20 @@ def shared_object_restored_twice(patch):
 @broken(Named(COLUMNS + "test_a_class_that_runs_its_own_code_is_read_back"))
 def columns_trust_every_class(patch):
     """A snapshot holds records that their class would change when they are restored."""
-    patch.setattr("quorum._objects.columns.only_stores_fields", lambda _: True)
+    patch.setattr("quorum._values.columns.only_stores_fields", lambda _: True)
 
 
 @broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
 def columns_lose_other_attributes(patch):
     """A snapshot drops an attribute that is no field."""
-    patch.setattr("quorum._objects.layouts.are_only_parts", lambda *_: True)
+    patch.setattr("quorum._values.layouts.are_only_parts", lambda *_: True)
 
 
 @broken(Named(COLUMNS + "test_one_value_that_would_change_is_refused_among_many"))
 def columns_accept_subclasses(patch):
     """A snapshot turns an object of a subclass into one of its base class."""
     patch.setattr(
-        "quorum._objects.layouts._are_all",
+        "quorum._values.layouts._are_all",
         lambda kind, values: all(isinstance(one, kind) for one in values),
     )
 
@@ -63,7 +63,7 @@ def columns_accept_subclasses(patch):
 @broken(Named(LAYOUTS + "test_an_argument_with_an_attribute_that_is_no_field_is_refused"))
 def every_record_is_proven(patch):
     """An argument loses an attribute that is no field."""
-    patch.setattr("quorum._objects.layouts.Records.proves", lambda *_: True)
+    patch.setattr("quorum._values.layouts.Records.proves", lambda *_: True)
 
 
 @broken(Named(LAYOUTS + "test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest"))

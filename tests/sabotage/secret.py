@@ -8,7 +8,7 @@ from attrs import evolve
 
 from quorum._remote.joining import Joiner
 from quorum.settings import Settings
-from quorumkit._secret_keys import SecretCertificates
+from quorumkit._tls.secret_keys import SecretCertificates
 from tests.sabotage.rows import Named, broken
 
 SECRET = "tests/quorum/replica/test_secret.py::"

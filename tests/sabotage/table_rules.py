@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorum._objects import table, table_rows
-from quorum._objects.table_fields import TableFields
+from quorum._values.table_fields import TableFields
 from quorumkit._behaviours import Behaviour
 from tests.sabotage.rows import Named, broken
 

@@ -31,13 +31,11 @@ from trio.testing import MockClock
 from quorum import Indeterminate, Moment
 from quorum._config import Config
 from quorum.batteries import Run, Schedules, every
-from quorum.batteries import _clock_vote as clock_vote
-from quorum.batteries import _job_records as job_records
-from quorum.batteries import _job_scheduler as job_scheduler
-from quorum.batteries import _job_worker as job_worker
-from quorum.batteries import _jobs as jobs
 from quorum.batteries import _lock as lock
-from quorum.batteries import _schedules as schedules
+from quorum.batteries._scheduling import clock_vote, jobs, schedules
+from quorum.batteries._scheduling import records as job_records
+from quorum.batteries._scheduling import scheduler as job_scheduler
+from quorum.batteries._scheduling import worker as job_worker
 from quorum.testing import open_cluster
 from quorumkit._simulation.scheduling import seeded
 

@@ -18,8 +18,8 @@ import trio
 
 from catalog._client.keep import ExclusiveRow, KeepCommand, KeptRow
 from catalog._config.agent import DATACENTER
-from catalog._port.offers import AgentCall, Method, call_of
 from catalog._registry.calls import Reply
+from catalog._rpc.offers import AgentCall, Method, call_of
 from catalog._servers.options import ReadOptions
 from catalog._servers.servers import Results, Servers
 

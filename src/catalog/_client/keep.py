@@ -36,10 +36,10 @@ from catalog.errors import (
     RowLost,
     Unavailable,
 )
-from quorumkit._backoff import pauses
-from quorumkit._leased import Leased
-from quorumkit._nursery import background_task
-from quorumkit._outage import Outage
+from quorumkit._tasks.backoff import pauses
+from quorumkit._tasks.leased import Leased
+from quorumkit._tasks.nursery import background_task
+from quorumkit._tasks.outage import Outage
 
 Row = TypeVar("Row")
 

@@ -22,9 +22,9 @@ from catalog._log import log_event
 from catalog._node.local.registrar import Registrar
 from catalog._registry.services.values import Service
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable
-from quorumkit._backoff import pauses
-from quorumkit._nursery import background_task
-from quorumkit._outage import Outage
+from quorumkit._tasks.backoff import pauses
+from quorumkit._tasks.nursery import background_task
+from quorumkit._tasks.outage import Outage
 
 DEREGISTER_SECONDS = 2.0
 """The timeout for deregistering at the end of `registered`. The agent then continues alone."""

@@ -6,7 +6,7 @@ first given host.
 
 Calls that any agent can answer go to the given addresses in a random order, so that clients
 spread, and then to the servers. Commands and queries go to a server, directly or through an agent.
-The client stays with the cluster that it has reached first (`catalog._port.identity`).
+The client stays with the cluster that it has reached first (`catalog._rpc.identity`).
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.route import HomeRoute
 from catalog._node.subscribers import Subscribers
-from catalog._port.connections import Connections
-from catalog._port.identity import OtherCluster
-from catalog._port.network import REGISTRY
-from catalog._port.offers import AgentCall, call_of
 from catalog._registry.calls import Reply
+from catalog._rpc.connections import Connections
+from catalog._rpc.identity import OtherCluster
+from catalog._rpc.network import REGISTRY
+from catalog._rpc.offers import AgentCall, call_of
 from catalog._servers.copies import Copies
 from catalog._servers.options import ReadOptions
 from catalog._servers.route import LEARNED_ADDRESS, DistantRoutes, Route, open_client
 from catalog._servers.servers import Servers
 from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ProtocolError, ServersNeeded
-from quorumkit._addresses import Address, format_address, parse_address
-from quorumkit._backoff import pauses
 from quorumkit._dialler.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
-from quorumkit._waiting_room import WaitingRoom
+from quorumkit._net.addresses import Address, format_address, parse_address
+from quorumkit._tasks.backoff import pauses
+from quorumkit._tasks.waiting_room import WaitingRoom
 
 HOLD_SECONDS: Final = 7.0
 """The default of `hold`. A blocking query reports an outage after this time in any case."""

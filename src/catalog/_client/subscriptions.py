@@ -29,7 +29,6 @@ import trio
 
 from catalog._log import log_event
 from catalog._node.subscribers import checksum_of
-from catalog._port.errors import ConnectionLost
 from catalog._registry.calls import Reply
 from catalog._registry.services.values import (
     GOSSIP,
@@ -40,6 +39,7 @@ from catalog._registry.services.values import (
     Instance,
     View,
 )
+from catalog._rpc.errors import ConnectionLost
 from catalog._servers.options import CURRENT, NOTICE_SECONDS, STALE, Consistency, ReadOptions
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import (
@@ -51,9 +51,9 @@ from catalog.errors import (
     Unavailable,
 )
 from catalog.limits import INTERVAL_SECONDS_MIN, WAIT_SECONDS_MAX
-from quorumkit._backoff import pauses
 from quorumkit._errors import reason_of
-from quorumkit._nursery import background_task
+from quorumkit._tasks.backoff import pauses
+from quorumkit._tasks.nursery import background_task
 
 Row = TypeVar("Row")
 V = TypeVar("V")

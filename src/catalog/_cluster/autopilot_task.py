@@ -31,12 +31,12 @@ from catalog._cluster.status import AgentStatus
 from catalog._config.autopilot import ActiveAutopilotConfig
 from catalog._log import log_event
 from catalog._members import MemberHealth
-from catalog._port.connections import Connections
-from catalog._port.offers import Method
+from catalog._rpc.connections import Connections
+from catalog._rpc.offers import Method
 from catalog.errors import CatalogError, Unavailable
 from catalog.limits import SERVERS_MAX
-from quorumkit._addresses import format_address
 from quorumkit._errors import reason_of
+from quorumkit._net.addresses import format_address
 
 T = TypeVar("T")
 

@@ -24,12 +24,12 @@ from catalog._cluster.operator import Operator
 from catalog._cluster.status import AgentStatus
 from catalog._config.agent import AgentConfig
 from catalog._log import log_event
-from catalog._port.connections import Connections
-from catalog._port.network import Network
+from catalog._rpc.connections import Connections
+from catalog._rpc.network import Network
 from catalog.errors import CatalogError, StartError
 from catalog.limits import SERVERS_MAX
-from quorumkit._addresses import Address, format_address, parse_address
-from quorumkit._cluster_ids import succeeds
+from quorumkit._net.addresses import Address, format_address, parse_address
+from quorumkit._net.cluster_ids import succeeds
 
 if TYPE_CHECKING:
     from quorum import Server

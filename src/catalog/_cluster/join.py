@@ -14,10 +14,10 @@ from catalog._cluster.members import KnownAgents
 from catalog._cluster.status import AgentStatus
 from catalog._config.agent import AgentConfig
 from catalog._log import log_event
-from catalog._port.connections import Connections
-from catalog._port.identity import OtherCluster
+from catalog._rpc.connections import Connections
+from catalog._rpc.identity import OtherCluster
 from catalog.errors import CatalogError, StartError
-from quorumkit._outage import Outage
+from quorumkit._tasks.outage import Outage
 from rumor import ResolveError, resolve, seed_text
 
 RETRY_SECONDS: Final = 0.25

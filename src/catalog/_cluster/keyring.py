@@ -105,7 +105,7 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
     encrypt = None if text is None else base64.b64decode(text)
     try:
         if secret := config.read_secret():
-            from quorumkit._secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
+            from quorumkit._tls.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
 
             return rumor.Keyring(*derive_keys(secret, "WAN gossip" if wan else "gossip"))
         if config.data_dir is None:

@@ -13,7 +13,7 @@ import quorum
 from catalog._log import log_event
 from quorum import ProposalError, QuorumError, Stopped
 from quorum.errors import NotLeader
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 PAUSE_SECONDS_MIN: Final = 0.001
 """The shortest pause. A pause of only a rounding error would not advance a virtual clock."""

@@ -15,10 +15,10 @@ import rumor
 from catalog._cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
 from catalog._log import log_event
 from catalog._members import MemberHealth
-from catalog._port.identity import ClusterIdentity
+from catalog._rpc.identity import ClusterIdentity
 from catalog.errors import ProtocolError
-from quorumkit._addresses import Address
-from quorumkit._cluster_ids import split_id
+from quorumkit._net.addresses import Address
+from quorumkit._net.cluster_ids import split_id
 
 
 class KnownAgents:

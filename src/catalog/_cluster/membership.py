@@ -47,11 +47,11 @@ from catalog._config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog._config.autopilot import ActiveAutopilotConfig
 from catalog._log import log_event
 from catalog._members import KeyAction, KeysReport, Member, Role
-from catalog._port import offers
-from catalog._port.network import Network
+from catalog._rpc import offers
+from catalog._rpc.network import Network
 from catalog.errors import CatalogError, Unavailable
-from quorumkit._cluster_ids import split_id, succeeds
-from quorumkit._nursery import background_tasks
+from quorumkit._net.cluster_ids import split_id, succeeds
+from quorumkit._tasks.nursery import background_tasks
 from rumor.wire import RECORDS_BYTES_CEILING
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from attrs import field, frozen
 import rumor
 from catalog._members import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
-from quorumkit._addresses import Address, format_address
+from quorumkit._net.addresses import Address, format_address
 
 REGISTRY: Final = "registry"
 OBJECT: Final = "object"

@@ -23,12 +23,12 @@ from catalog._cluster.reports import HealthReport, PeersReport
 from catalog._cluster.status import AgentStatus
 from catalog._config.agent import AgentConfig
 from catalog._config.autopilot import ActiveAutopilotConfig
-from catalog._port.connections import NO_SERVER, Connections
-from catalog._port.offers import call_of, offered
+from catalog._rpc.connections import NO_SERVER, Connections
+from catalog._rpc.offers import call_of, offered
 from catalog.errors import Indeterminate, NoLeader, NoServers, ServersNeeded, Unavailable
-from quorumkit._addresses import Address
-from quorumkit._backoff import pauses
 from quorumkit._errors import reason_of
+from quorumkit._net.addresses import Address
+from quorumkit._tasks.backoff import pauses
 
 T = TypeVar("T")
 

@@ -10,8 +10,8 @@ from attrs import field, frozen
 import quorum
 from catalog._config.tls import check_names
 from catalog.errors import ProtocolError
-from quorumkit._certificates import certificate_names
-from quorumkit._streams import TlsStream
+from quorumkit._net.streams import TlsStream
+from quorumkit._tls.certificates import certificate_names
 
 
 @frozen

@@ -20,7 +20,7 @@ from catalog._config.agent import AgentConfig
 from catalog._config.saved_files import SavedFile
 from catalog._members import MemberHealth
 from catalog.errors import StartError
-from quorumkit._addresses import format_address
+from quorumkit._net.addresses import format_address
 
 FILE: Final = "members.json"
 MEMBERS_MAX: Final = 32

@@ -18,14 +18,14 @@ from catalog._cluster.wan_names import certified, wan_name
 from catalog._config.addresses import parse_address
 from catalog._config.agent import AgentConfig
 from catalog._config.tls import AGENT_ROLES, AnyTrust, SecretTrust, Trust, role_name, server_role
-from catalog._port.connections import Connections
-from catalog._port.handshake import MAGIC, Handshake, Hello
-from catalog._port.listener import SharedListener, open_listener
-from catalog._port.offers import Offers
-from catalog._port.serving import Answer, Serving
+from catalog._rpc.connections import Connections
+from catalog._rpc.handshake import MAGIC, Handshake, Hello
+from catalog._rpc.listener import SharedListener, open_listener
+from catalog._rpc.offers import Offers
+from catalog._rpc.serving import Answer, Serving
 from catalog.errors import ProtocolError, StartError
-from quorumkit._addresses import WILDCARDS, Address
-from quorumkit._nursery import background_tasks
+from quorumkit._net.addresses import WILDCARDS, Address
+from quorumkit._tasks.nursery import background_tasks
 
 RAFT_CALL_FACTOR: Final = 4
 """A sole founder waits this many times as long for a gossip call, while a Raft server is connecting
@@ -38,7 +38,7 @@ answer, and calls by gossip (`call_founders`).
 
 @define(eq=False, kw_only=True)
 class SocketNetwork:
-    """One port for all protocols, TCP and UDP; see `catalog._port.network`."""
+    """One port for all protocols, TCP and UDP; see `catalog._rpc.network`."""
 
     listener: SharedListener
     address: Address

@@ -16,8 +16,8 @@ from catalog._cluster.data_directory import DataDirectory
 from catalog._cluster.members import KnownAgents
 from catalog._config.agent import AgentConfig
 from catalog._members import AgentDetails, AgentInfo, Role
-from catalog._port.offers import offered
-from quorumkit._addresses import format_address
+from catalog._rpc.offers import offered
+from quorumkit._net.addresses import format_address
 
 
 @define(eq=False)

@@ -15,10 +15,10 @@ from attrs import frozen
 
 import rumor
 from catalog._cluster.status import AgentStatus
-from catalog._port.connections import Connections
+from catalog._rpc.connections import Connections
 from catalog.errors import AgentFailed, CatalogError, StartError
-from quorumkit._addresses import Address, format_address
-from quorumkit._cluster_ids import succeeds
+from quorumkit._net.addresses import Address, format_address
+from quorumkit._net.cluster_ids import succeeds
 
 ANSWER_SECONDS: Final = 3.0
 """The timeout for the other agent's answer."""

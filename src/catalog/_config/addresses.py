@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from catalog.errors import ConfigError
-from quorumkit import _addresses as addresses
-from quorumkit._addresses import Address
+from quorumkit._net import addresses
+from quorumkit._net.addresses import Address
 
 
 def parse_address(text: str, *, what: str = "address") -> Address:

@@ -26,8 +26,8 @@ from catalog._config.autopilot import AutopilotConfig
 from catalog._config.tls import AnyTrust, SecretTrust, Trust, role_name
 from catalog.errors import ConfigError
 from catalog.limits import SERVERS_MAX, check_meta, check_name, frozen_mapping
-from quorumkit._addresses import WILDCARDS, address_list, is_srv_name
-from quorumkit._secret import read_secret
+from quorumkit._net.addresses import WILDCARDS, address_list, is_srv_name
+from quorumkit._tls.secret import read_secret
 from rumor.wire import KEY_BYTES
 
 RAFT = evolve(quorum.Config.lan(), commit_delay=0.0)

@@ -17,7 +17,7 @@ from cattrs import Converter
 from catalog._log import log_event
 from catalog.errors import StartError
 from quorumkit._durable_files import write_durably
-from quorumkit._versions import check_format
+from quorumkit._net.versions import check_format
 
 T = TypeVar("T")
 

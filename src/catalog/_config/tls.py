@@ -28,13 +28,13 @@ import trio
 from attrs import field, frozen
 
 from catalog.errors import ConfigError, ProtocolError
-from quorumkit._certificates import (
+from quorumkit._net.streams import TlsStream
+from quorumkit._tls.certificates import (
     Certificates,
     certificate_names,
     secret_contexts,
     uses_secret,
 )
-from quorumkit._streams import TlsStream
 
 ROLE_NAME = re.compile(r"(server|client|user)\.([\w-]+)\.catalog")
 """Matches the results of `role_name`; its groups are the role and the data centre."""

@@ -17,12 +17,12 @@ from catalog._cluster.membership import open_membership
 from catalog._config.agent import AgentConfig
 from catalog._node.control import AgentControl, Reloader
 from catalog._node.running import NodeOptions, RunningNode
-from catalog._port.network import Network
 from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import check_reactions
+from catalog._rpc.network import Network
 from catalog._wan.pool import open_pool
 from catalog.errors import ConfigError
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import trio
 
 from catalog._callers import READ, WRITE, Caller, Need, needs
-from catalog._port.offers import offered
+from catalog._rpc.offers import offered
 from catalog.errors import ConfigError
 
 if TYPE_CHECKING:  # a client names these methods, and should not load a whole agent for that

@@ -19,11 +19,11 @@ import trio
 from catalog._callers import Caller, needs
 from catalog._node.gossip_services.results import FINDERS, union
 from catalog._node.gossip_services.view import EVERYTHING, FINGERPRINTS, SERVICES, GossipView, Topic
-from catalog._port.offers import offered
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Pairs, Services, Tags, readable
 from catalog._registry.services.values import GOSSIP, RAFT, NodeCheck, NodeView, View
+from catalog._rpc.offers import offered
 from catalog._servers.options import CURRENT, STALE, Consistency, Following, ReadOptions
 from catalog._servers.servers import Servers
 from catalog._unchecked import evolve_unchecked

@@ -23,7 +23,7 @@ from catalog._registry.services.values import NodeView
 from catalog._servers.servers import Servers
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import CatalogError, Refused
-from quorumkit._cluster_ids import split_id
+from quorumkit._net.cluster_ids import split_id
 
 RECONCILE_SECONDS: Final = 60.0
 """The time between two full comparisons of gossip with the catalog, as in Consul."""

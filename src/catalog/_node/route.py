@@ -16,14 +16,14 @@ import trio
 import quorum
 from catalog._callers import UNRESTRICTED, Caller
 from catalog._cluster.membership import Membership
-from catalog._port.connections import NO_SERVER
-from catalog._port.errors import Unreachable
-from catalog._port.network import REGISTRY, join_streams
-from catalog._port.offers import call_of, offered
-from catalog._port.serving import Accept
+from catalog._rpc.connections import NO_SERVER
+from catalog._rpc.errors import Unreachable
+from catalog._rpc.network import REGISTRY, join_streams
+from catalog._rpc.offers import call_of, offered
+from catalog._rpc.serving import Accept
 from catalog._servers.route import Handle, Route, open_client
 from catalog.errors import CatalogError, NoLeader, ServersNeeded, Unavailable
-from quorumkit._addresses import Address, format_address, parse_address
+from quorumkit._net.addresses import Address, format_address, parse_address
 
 if TYPE_CHECKING:  # a client names `HomeRoute.diagnose`, and should not load a server for that
     from catalog._node.server import RunningServer

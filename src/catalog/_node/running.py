@@ -33,15 +33,15 @@ from catalog._node.reconciler import Reconciler
 from catalog._node.route import HomeRoute
 from catalog._node.server import RunningServer
 from catalog._node.subscribers import Subscribers
-from catalog._port.handshake import Hello
-from catalog._port.network import REGISTRY
-from catalog._port.offers import AgentCall, Offers, call_of
-from catalog._port.serving import Accept
 from catalog._registry.access.audit import open_audit
 from catalog._registry.access.authorizer import Authorizer
 from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinates
 from catalog._registry.services.part import Services
+from catalog._rpc.handshake import Hello
+from catalog._rpc.network import REGISTRY
+from catalog._rpc.offers import AgentCall, Offers, call_of
+from catalog._rpc.serving import Accept
 from catalog._servers.copies import Copies
 from catalog._servers.options import STALE, ReadOptions
 from catalog._servers.route import LEARNED_ADDRESS, DistantRoutes, Route, open_client
@@ -50,9 +50,9 @@ from catalog._statistics import Gauge, NodeStatistics
 from catalog._wan.pool import Pool
 from catalog._wan.route import Wan
 from catalog.errors import AgentFailed, NoPath, ProtocolError, StartError
-from quorumkit._addresses import format_address
-from quorumkit._certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
-from quorumkit._nursery import background_tasks
+from quorumkit._net.addresses import format_address
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tls.certificates import EXPIRY_HELP, EXPIRY_METRIC, CertificateExpiry
 
 LEAVE_SECONDS_MAX: Final = 5.0
 """The limit for each step of leaving."""

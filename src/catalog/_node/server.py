@@ -15,7 +15,7 @@ import quorum
 from catalog._cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog._cluster.membership import FormedServer, Membership
 from catalog._log import log_event
-from catalog._port.slots import Slots
+from catalog._rpc.slots import Slots
 from catalog._servers.copies import Copies
 from catalog._servers.route import Handle, Route
 from catalog._servers.servers import Servers, nothing

@@ -10,9 +10,9 @@ from zlib import crc32
 import trio
 
 from catalog._callers import Caller, needs
-from catalog._port.offers import offered
 from catalog._registry.calls import Reply
 from catalog._registry.services.values import Instance, View
+from catalog._rpc.offers import offered
 from catalog._servers.options import Following
 
 if TYPE_CHECKING:  # a client names `Subscribers.follow`, and should not load an agent for that

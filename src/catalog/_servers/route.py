@@ -14,7 +14,7 @@ import trio
 import quorum
 from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ServersNeeded, Unavailable
 from quorumkit._errors import reason_of
-from quorumkit._waiting_room import WaitingRoom
+from quorumkit._tasks.waiting_room import WaitingRoom
 
 Handle: TypeAlias = "quorum.Client[Any] | quorum.Replica[Any]"
 """Both have `do`, `read`, `look_with_age`, `watch`, `with_token` and `part`."""

@@ -26,11 +26,11 @@ from catalog._cluster.wan_names import split, wan_name
 from catalog._config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog._log import log_event
 from catalog._members import MemberHealth
-from catalog._port.network import Network
+from catalog._rpc.network import Network
 from catalog._wan.view import WanMember, WanView
 from catalog.errors import ProtocolError, Unavailable
-from quorumkit._addresses import Address, parse_address
-from quorumkit._outage import Outage
+from quorumkit._net.addresses import Address, parse_address
+from quorumkit._tasks.outage import Outage
 from rumor import members_in_snapshot
 
 BRIDGE_SECONDS: Final = 60.0

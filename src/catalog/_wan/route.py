@@ -22,10 +22,10 @@ from catalog._cluster.members import KnownAgents
 from catalog._cluster.wan_names import wan_name
 from catalog._config.agent import AgentConfig
 from catalog._members import KeyAction, KeysReport
-from catalog._port.connections import NO_SERVER, Connections
-from catalog._port.network import REGISTRY, join_streams
-from catalog._port.offers import AgentCall, call_of, offered
-from catalog._port.slots import Slots
+from catalog._rpc.connections import NO_SERVER, Connections
+from catalog._rpc.network import REGISTRY, join_streams
+from catalog._rpc.offers import AgentCall, call_of, offered
+from catalog._rpc.slots import Slots
 from catalog._wan.pool import Pool
 from catalog._wan.view import Datacenter, WanMember, WanView
 from catalog.errors import (
@@ -36,8 +36,8 @@ from catalog.errors import (
     ServersNeeded,
     Unavailable,
 )
-from quorumkit._addresses import Address
 from quorumkit._errors import reason_of
+from quorumkit._net.addresses import Address
 
 LOOK_SECONDS: Final = 0.5
 """The longest age of the view of the other data centres by which a call is sent."""

@@ -13,7 +13,7 @@ from attrs import frozen
 
 import rumor
 from catalog._members import Member, MemberHealth, Role
-from quorumkit._addresses import Address, format_address
+from quorumkit._net.addresses import Address, format_address
 
 
 @frozen

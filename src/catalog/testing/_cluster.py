@@ -33,14 +33,14 @@ from catalog._config.autopilot import AutopilotConfig
 from catalog._node.compose import compose
 from catalog._node.running import NodeOptions
 from catalog._node.server import RunningServer
-from catalog._port.handshake import Handshake
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
+from catalog._rpc.handshake import Handshake
 from catalog.testing._network import Network, Transports
 from quorum.testing import simulate_crash
-from quorumkit._addresses import Address, format_address
-from quorumkit._nursery import background_tasks
+from quorumkit._net.addresses import Address, format_address
 from quorumkit._simulation.scheduling import without_threads
+from quorumkit._tasks.nursery import background_tasks
 
 LOOK_SECONDS: Final = 0.1
 """The interval at which `Cluster` polls."""

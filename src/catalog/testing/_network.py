@@ -25,11 +25,11 @@ import quorum
 import quorum.net
 import rumor
 import rumor.testing
-from catalog._port.connections import Connections
-from catalog._port.handshake import Handshake
-from catalog._port.offers import Offers
-from catalog._port.serving import Answer, Serving
-from quorumkit._addresses import Address, parse_address
+from catalog._rpc.connections import Connections
+from catalog._rpc.handshake import Handshake
+from catalog._rpc.offers import Offers
+from catalog._rpc.serving import Answer, Serving
+from quorumkit._net.addresses import Address, parse_address
 
 DELAY_SECONDS: Final = 0.002
 """The time that a request, an answer or a message of Raft travels."""
@@ -137,7 +137,7 @@ class _RaftNetwork(quorum.lowlevel.MemoryNetwork):
 
 
 class Transports:
-    """One node's end of the network; see `catalog._port.network.Network`."""
+    """One node's end of the network; see `catalog._rpc.network.Network`."""
 
     expects_call = False
     """A node of the model never loses its disk."""

@@ -28,9 +28,9 @@ import trio
 from attrs import define, field, frozen
 
 from quorum.settings import PREFIX
-from quorumkit._nursery import background_tasks
-from quorumkit._ports import free_ports
+from quorumkit._net.ports import free_ports
 from quorumkit._system import NEW_PROCESS_GROUP
+from quorumkit._tasks.nursery import background_tasks
 
 READY_SECONDS_MAX: Final = 60.0
 """The timeout for a program's start, and for the first election. A busy machine needs long."""

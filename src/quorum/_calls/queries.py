@@ -31,12 +31,12 @@ from quorum._machine.state_machine import ServerTraceback, SnapshotData
 from quorum._objects.commands import Path
 from quorum._objects.failures import details_of
 from quorum._objects.guarded import Call, Guarded, check_call, is_operator, run_as
-from quorum._objects.immutable import Immutable, LastAnswers
 from quorum._objects.large_results import digest_of_answer, is_large, is_simulated
-from quorum._objects.object_graph import SCALARS
 from quorum._objects.replicated_object import Replicated, part_of
 from quorum._objects.rows import Patch, RowPlace, Rows
 from quorum._trio.server import Server, loop_of, refuse_if_outvoted
+from quorum._values.immutable import Immutable, LastAnswers
+from quorum._values.object_graph import SCALARS
 from quorum.errors import CommandFailed, Denied, ProposalError, QuorumError
 
 INLINE_SECONDS_MAX: Final = 0.05

@@ -20,8 +20,8 @@ from quorum.errors import (
     Stopped,
     Unavailable,
 )
-from quorumkit import _backoff as backoff
 from quorumkit._errors import reason_of
+from quorumkit._tasks import backoff
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from outcome import Error, Maybe, Value
 
 from quorum._log import log_event
 from quorum.errors import ClusterRecovered, Indeterminate, Stopped, Unavailable
-from quorumkit._nursery import shielded_tasks
+from quorumkit._tasks.nursery import shielded_tasks
 
 T = TypeVar("T")
 

@@ -26,12 +26,12 @@ from attrs import define, field
 
 from quorum._calls.queries import Query, QueryRunner
 from quorum._core.messages import Index
-from quorum._objects.immutable import Immutable
 from quorum._objects.large_results import digest_of_answer, is_large
 from quorum._objects.listeners import Listener, returns_table
 from quorum._objects.rows import Rows
 from quorum._objects.topics import EVERYTHING, Topic, noting_reads
 from quorum._trio.server import loop_of
+from quorum._values.immutable import Immutable
 from quorum.errors import QuorumError
 
 TIME_SHARE: Final = 0.25

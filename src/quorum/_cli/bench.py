@@ -41,8 +41,8 @@ from quorum._bench.show import (
 from quorum._loading import load_object
 from quorum._objects.replicated_object import with_sessions
 from quorum.errors import QuorumError
-from quorumkit._nursery import background_tasks
 from quorumkit._system import RELOAD_SIGNALS, STOP_SIGNALS
+from quorumkit._tasks.nursery import background_tasks
 
 WARM_UP: Final = 0.25
 """The time before each measurement, as a part of it."""

@@ -53,7 +53,7 @@ from quorum.storage._record_bodies import Opening
 from quorum.storage._record_format import read_record
 from quorum.storage._recovery import corrupt, parse
 from quorum.storage._replay import Outline
-from quorumkit._addresses import parse_address
+from quorumkit._net.addresses import parse_address
 
 
 @frozen

@@ -15,7 +15,7 @@ import sys
 from argparse import ArgumentParser, Namespace
 from contextlib import suppress
 
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 
 
 def add_arguments(parser: ArgumentParser) -> None:

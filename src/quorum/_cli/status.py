@@ -32,7 +32,7 @@ from quorum._remote.core.connection import Greeting
 from quorum._remote.greetings import Answers, greet_all
 from quorum._remote.protocol import NO_RELEASE
 from quorum.errors import QuorumError, Unavailable
-from quorumkit._addresses import address_list, format_address
+from quorumkit._net.addresses import address_list, format_address
 
 TIMEOUT: Final = 3.0
 

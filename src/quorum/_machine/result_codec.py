@@ -11,7 +11,7 @@ from typing import Any, Final
 import cbor2
 
 from quorum._machine.state_machine import Failed, Results, WithoutResult
-from quorumkit._strict_cbor import NoTags
+from quorumkit._net.strict_cbor import NoTags
 
 DEPTH_MAX: Final = 32
 """The maximum nesting depth of containers."""

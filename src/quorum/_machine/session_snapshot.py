@@ -17,7 +17,7 @@ from attrs import asdict, astuple, frozen
 
 from quorum._machine.result_codec import decode
 from quorum._machine.state_machine import Results
-from quorumkit._strict_cbor import STRICT
+from quorumkit._net.strict_cbor import STRICT
 
 MAGIC: Final = b"quorum.sessions/3\n"
 """The prefix of a snapshot with sessions; it identifies the format and its version."""

@@ -1,1 +1,1 @@
-"""Replicated objects: `@command` methods, the types of their values, schemas and snapshots."""
+"""Replicated objects: `@command` methods, tables, guards and snapshots."""

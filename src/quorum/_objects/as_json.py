@@ -11,8 +11,8 @@ from enum import Enum
 from math import isfinite
 from typing import Any, Final
 
-from quorum._objects.object_graph import field_names
 from quorum._objects.table import Table
+from quorum._values.object_graph import field_names
 
 SHOW: Final = "~show"
 """The name under which a client reads `select`. No method has such a name."""

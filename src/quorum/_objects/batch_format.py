@@ -12,7 +12,7 @@ from typing import Final
 
 import cbor2
 
-from quorumkit._strict_cbor import STRICT
+from quorumkit._net.strict_cbor import STRICT
 
 PREFIX: Final = b"\xd8\x3e"
 """The CBOR tag 62, with which no call begins."""

@@ -2,11 +2,11 @@
 
 A command in the log is its name and its arguments by name, in CBOR, converted by cattrs as their
 annotations say. The caller gets an error if that would change an argument. Usually the classes of
-the values prove that it will not (`quorum._objects.columns`); otherwise they are decoded again and
+the values prove that it will not (`quorum._values.columns`); otherwise they are decoded again and
 compared. Results are checked in the same way, where they are made.
 
 Logs outlive releases, so names must be stable. Whatever a release adds is refused until all servers
-run that release; see `quorum._objects.active_schema`.
+run that release; see `quorum._values.active_schema`.
 """
 
 from __future__ import annotations
@@ -34,13 +34,16 @@ import cbor2
 
 from quorum._machine.code_identity import note_import
 from quorum._machine.local_errors import raise_if_local
-from quorum._objects.cattrs_types import from_other_release
-from quorum._objects.column_format import plain_of
-from quorum._objects.columns import Columns
-from quorum._objects.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
-from quorum._objects.interruptible import dumps
-from quorum._objects.mismatches import TolerantForm
-from quorum._objects.object_graph import (
+from quorum._machine.running import NOW, RUNNING, Moment, is_served
+from quorum._objects.rows import RowPlace, place_of_rows
+from quorum._objects.transactions import in_transaction
+from quorum._values.cattrs_types import from_other_release
+from quorum._values.column_format import plain_of
+from quorum._values.columns import Columns
+from quorum._values.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
+from quorum._values.interruptible import dumps
+from quorum._values.mismatches import TolerantForm
+from quorum._values.object_graph import (
     DEPTH_MAX,
     SCALARS,
     differ,
@@ -48,20 +51,17 @@ from quorum._objects.object_graph import (
     has_more_values,
     is_deeper,
 )
-from quorum._objects.records import filled
-from quorum._objects.rows import RowPlace, place_of_rows
-from quorum._objects.running import NOW, RUNNING, Moment, is_served
-from quorum._objects.schema import Schema
-from quorum._objects.shared_objects import share, shared_places
-from quorum._objects.transactions import in_transaction
-from quorum._objects.translation import (
+from quorum._values.records import filled
+from quorum._values.schema import Schema
+from quorum._values.shared_objects import share, shared_places
+from quorum._values.translation import (
     Purpose,
     Translator,
     Untranslatable,
     read_answer,
     read_request,
 )
-from quorum._objects.tuples import TUPLE_ENCODERS, dumps_with_tuples, loads_with_tuples
+from quorum._values.tuples import TUPLE_ENCODERS, dumps_with_tuples, loads_with_tuples
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorumkit._caching import cached_property
 from quorumkit._functions import Binder, is_deferred, signature_of

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 
+from quorum._machine.running import NOW, Moment
 from quorum._objects.commands import command
-from quorum._objects.running import NOW, Moment
 
 
 class Expiring(ABC):

@@ -21,8 +21,8 @@ import cbor2
 
 from quorum._machine.local_errors import describe, raise_if_local
 from quorum._machine.state_machine import Failed, ServerTraceback
-from quorum._objects.object_graph import difference, field_names, has_more_values, is_deeper
-from quorum._objects.tuples import TUPLE_DECODERS, TUPLE_ENCODERS, loads_with_tuples
+from quorum._values.object_graph import difference, field_names, has_more_values, is_deeper
+from quorum._values.tuples import TUPLE_DECODERS, TUPLE_ENCODERS, loads_with_tuples
 from quorum.errors import CommandFailed, Denied, QuorumError
 from quorumkit._errors import ErrorWithOutcome
 from quorumkit._read_only import read_only

@@ -24,7 +24,7 @@ import cbor2
 from attrs import field, frozen
 
 from quorum._log import log_event
-from quorum._objects.running import Moment
+from quorum._machine.running import Moment
 from quorum.errors import Denied
 
 R = TypeVar("R")

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from quorum._objects.object_graph import SCALARS, has_more_values
+from quorum._values.object_graph import SCALARS, has_more_values
 
 R = TypeVar("R")
 

@@ -14,12 +14,12 @@ from operator import is_
 from typing import Any, Final, get_type_hints
 
 from quorum._objects.commands import Path
-from quorum._objects.immutable import IMMUTABLE_TYPES
-from quorum._objects.object_graph import field_names, has_more_values
-from quorum._objects.records import is_frozen
 from quorum._objects.table import outside_tables
-from quorum._objects.table_fields import tables_in
 from quorum._objects.topics import APPLICATION, EVERYTHING, TRACKED, Topic
+from quorum._values.immutable import IMMUTABLE_TYPES
+from quorum._values.object_graph import field_names, has_more_values
+from quorum._values.records import is_frozen
+from quorum._values.table_fields import tables_in
 
 TOPICS_MAX: Final = 50_000
 """If a listener has collected more topics, everything counts as changed."""

@@ -1,6 +1,6 @@
 """Snapshots of replicated objects. Each is verified before it replaces the log.
 
-A snapshot is a map in CBOR with a schema and the object's column (see `quorum._objects.columns`).
+A snapshot is a map in CBOR with a schema and the object's column (see `quorum._values.columns`).
 A `Header` precedes it. The places of shared objects follow it, if there are any.
 """
 
@@ -14,7 +14,9 @@ from typing import Any, Final, NamedTuple, get_args, get_type_hints
 import cbor2
 
 from quorum._machine.local_errors import raise_if_local
-from quorum._objects.active_schema import (
+from quorum._objects.table import loading_tables, seal_tables
+from quorum._objects.table_rows import read_only_places, seal_places
+from quorum._values.active_schema import (
     STATE,
     ActiveSchema,
     Schemas,
@@ -22,22 +24,20 @@ from quorum._objects.active_schema import (
     needed_by_data,
     stopped_by_data,
 )
-from quorum._objects.column_digest import digest_of
-from quorum._objects.column_format import Column, column_of, plain_of
-from quorum._objects.columns import Columns
-from quorum._objects.conversion import Form
-from quorum._objects.hooks import Hooks
-from quorum._objects.interruptible import Interruptible, dumps
-from quorum._objects.mismatches import TolerantForm
-from quorum._objects.object_graph import DEPTH_MAX, differ, difference, field_names, keeping_enums
-from quorum._objects.pydantic_models import is_model, model_types, values_only
-from quorum._objects.records import filled
-from quorum._objects.schema import Schema
-from quorum._objects.shared_objects import Place, may_have_shared, name_of, share, shared_places
-from quorum._objects.table import loading_tables, seal_tables
-from quorum._objects.table_fields import tables_in
-from quorum._objects.table_rows import read_only_places, seal_places
-from quorum._objects.translation import Untranslatable
+from quorum._values.column_digest import digest_of
+from quorum._values.column_format import Column, column_of, plain_of
+from quorum._values.columns import Columns
+from quorum._values.conversion import Form
+from quorum._values.hooks import Hooks
+from quorum._values.interruptible import Interruptible, dumps
+from quorum._values.mismatches import TolerantForm
+from quorum._values.object_graph import DEPTH_MAX, differ, difference, field_names, keeping_enums
+from quorum._values.pydantic_models import is_model, model_types, values_only
+from quorum._values.records import filled
+from quorum._values.schema import Schema
+from quorum._values.shared_objects import Place, may_have_shared, name_of, share, shared_places
+from quorum._values.table_fields import tables_in
+from quorum._values.translation import Untranslatable
 from quorum.errors import ConfigError, MachineTooOld
 from quorumkit._behaviours import CHECKED_ROWS, OLDEST_LIBRARY_VERSION, STORED_ENUMS
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 import cbor2
 
 from quorum._core.messages import NodeId
-from quorum._objects.active_schema import Schemas, encode_schemas
-from quorum._objects.schema import Schema
-from quorum._objects.translation import Purpose, Translator, Untranslatable
+from quorum._values.active_schema import Schemas, encode_schemas
+from quorum._values.schema import Schema
+from quorum._values.translation import Purpose, Translator, Untranslatable
 
 UNPACKED_BYTES_MAX: Final = 16 << 20
 """The limit for the schemas of one member, after they were decompressed."""

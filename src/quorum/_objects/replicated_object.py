@@ -18,7 +18,7 @@ number takes a `Moment`.
 commands of its own is a part of the machine: in the log they are called `field.command`.
 
 **Releases.** Everything is written in the schema that the cluster has recorded (see
-`quorum._objects.active_schema`). A new version calls the methods marked with `@migration`.
+`quorum._values.active_schema`). A new version calls the methods marked with `@migration`.
 
 **The library version** selects the behaviour of our own replicated code (see
 `quorumkit._behaviours`). An entry raises it. That entry looks like an unknown command to quorumkit
@@ -46,6 +46,7 @@ from quorum._core.messages import Entries, Index
 from quorum._machine.code_identity import declared_release, identity_of, is_own
 from quorum._machine.command_code import CommandCode, UnreadableCall
 from quorum._machine.local_errors import raise_if_local
+from quorum._machine.running import IN_QUERY, Moment, Running, context_of
 from quorum._machine.sessions import Sessions
 from quorum._machine.state_machine import (
     VERSION_ENTRY,
@@ -53,17 +54,6 @@ from quorum._machine.state_machine import (
     Results,
     StateMachine,
     WithoutResult,
-)
-from quorum._objects.active_schema import (
-    PARSED_MAX,
-    STATE,
-    UNTIL_ALL,
-    ActiveSchema,
-    encode_schemas,
-    needed_by_data,
-    release_of,
-    result_key,
-    stopped_by_data,
 )
 from quorum._objects.batch_format import split_calls
 from quorum._objects.commands import (
@@ -74,7 +64,6 @@ from quorum._objects.commands import (
     command_of,
     marked,
 )
-from quorum._objects.everyday_values import protect_defaultdicts
 from quorum._objects.failures import failure_of
 from quorum._objects.guarded import (
     ATTACHMENT,
@@ -90,17 +79,28 @@ from quorum._objects.guarded import (
 )
 from quorum._objects.listeners import Listener, returns_table
 from quorum._objects.migrations import migrations_of
-from quorum._objects.object_graph import field_names, has_more_values, records_in
 from quorum._objects.object_snapshot import Header, ObjectSnapshots, field_types, split_header
 from quorum._objects.other_releases import OtherReleases
-from quorum._objects.records import types_in
-from quorum._objects.running import IN_QUERY, Moment, Running, context_of
 from quorum._objects.table import outside_tables, seal_tables, sort_tables
-from quorum._objects.table_fields import ROOT, tables_in
 from quorum._objects.table_rows import check_rows
 from quorum._objects.topics import APPLICATION, EVERYTHING, Topic
 from quorum._objects.transactions import in_transaction
-from quorum._objects.translation import Untranslatable
+from quorum._values.active_schema import (
+    PARSED_MAX,
+    STATE,
+    UNTIL_ALL,
+    ActiveSchema,
+    encode_schemas,
+    needed_by_data,
+    release_of,
+    result_key,
+    stopped_by_data,
+)
+from quorum._values.everyday_values import protect_defaultdicts
+from quorum._values.object_graph import field_names, has_more_values, records_in
+from quorum._values.records import types_in
+from quorum._values.table_fields import ROOT, tables_in
+from quorum._values.translation import Untranslatable
 from quorum.errors import ConfigError, Denied, MachineTooOld
 from quorumkit._behaviours import (
     LIBRARY_VERSION,

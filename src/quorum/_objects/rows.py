@@ -19,12 +19,12 @@ from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 import cbor2
 from attrs import define, frozen
 
-from quorum._objects.immutable import IMMUTABLE_TYPES, Immutable
 from quorum._objects.large_results import INLINE_VALUES_MAX
-from quorum._objects.object_graph import DEPTH_MAX, differ, field_names, has_more_values
-from quorum._objects.pydantic_models import is_model
-from quorum._objects.records import field_hints, filled, is_frozen, only_stores_fields
-from quorum._objects.unions import members_of
+from quorum._values.immutable import IMMUTABLE_TYPES, Immutable
+from quorum._values.object_graph import DEPTH_MAX, differ, field_names, has_more_values
+from quorum._values.pydantic_models import is_model
+from quorum._values.records import field_hints, filled, is_frozen, only_stores_fields
+from quorum._values.unions import members_of
 from quorumkit._differences import NEW, Span, apply_spans, new_items, spans_between
 
 _PATCH: Final = b"\x1e"

@@ -27,10 +27,8 @@ from typing import Any, Final, Generic, TypeVar, final, overload
 
 from attrs import define, field
 
+from quorum._machine.running import RUNNING
 from quorum._objects.commands import command
-from quorum._objects.object_graph import field_names
-from quorum._objects.running import RUNNING
-from quorum._objects.table_fields import TableBase, check_attribute, field_of, tables_of
 from quorum._objects.table_indexes import Indexes, values_of
 from quorum._objects.table_order import (
     LOWEST,
@@ -46,6 +44,8 @@ from quorum._objects.table_order import (
 from quorum._objects.table_rows import checked, checked_key, sealed_rows, without_caches
 from quorum._objects.topics import note_changes, note_read
 from quorum._objects.transactions import on_failure
+from quorum._values.object_graph import field_names
+from quorum._values.table_fields import TableBase, check_attribute, field_of, tables_of
 from quorumkit._behaviours import CHECKED_ROWS, MAPPING_TABLES, SORTED_TABLES
 from quorumkit._caching import cached_property
 

@@ -13,7 +13,7 @@ from enum import Enum
 from operator import is_
 from typing import Any, Final, TypeAlias
 
-from quorum._objects.object_graph import field_names
+from quorum._values.object_graph import field_names
 from quorumkit._behaviours import SORTED_TABLES
 
 Entries: TypeAlias = Any

@@ -18,22 +18,22 @@ from typing import Any, Final, Literal, TypeVar, get_args, get_origin
 import cbor2
 
 from quorum._machine.local_errors import raise_if_local
-from quorum._objects.columns import Columns
-from quorum._objects.custom_types import CUSTOM_TYPES
-from quorum._objects.mismatches import TolerantForm
-from quorum._objects.object_graph import SCALARS, difference, field_names, keeping_enums
-from quorum._objects.pydantic_models import is_model
-from quorum._objects.records import (
+from quorum._machine.running import RUNNING
+from quorum._objects.table_order import BadValue, is_sortable, unsortable_key
+from quorum._values.columns import Columns
+from quorum._values.custom_types import CUSTOM_TYPES
+from quorum._values.mismatches import TolerantForm
+from quorum._values.object_graph import SCALARS, difference, field_names, keeping_enums
+from quorum._values.pydantic_models import is_model
+from quorum._values.records import (
     field_hint,
     is_frozen,
     is_typeddict,
     only_stores_fields,
     types_in,
 )
-from quorum._objects.running import RUNNING
-from quorum._objects.shared_objects import Place, has_identity, replace_at, steps_in
-from quorum._objects.table_fields import ROOT, TableBase, field_of, tables_in, values_by_class
-from quorum._objects.table_order import BadValue, is_sortable, unsortable_key
+from quorum._values.shared_objects import Place, has_identity, replace_at, steps_in
+from quorum._values.table_fields import ROOT, TableBase, field_of, tables_in, values_by_class
 from quorum.errors import ConfigError
 from quorumkit._behaviours import CHECKED_ROWS
 from quorumkit._caching import per_type

@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from itertools import repeat
 from typing import Any, Final, TypeAlias, TypeVar
 
-from quorum._objects.running import RUNNING
+from quorum._machine.running import RUNNING
 
 F = TypeVar("F", bound=Callable[..., Any])
 

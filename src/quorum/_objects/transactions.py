@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-from quorum._objects.table_fields import table_fields
+from quorum._values.table_fields import table_fields
 from quorumkit._behaviours import RESTORED_TABLES
 
 R = TypeVar("R")

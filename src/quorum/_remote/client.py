@@ -37,7 +37,6 @@ from quorum._log import log_event
 from quorum._objects.as_json import SHOW
 from quorum._objects.commands import CommandMethod, Path, command_of
 from quorum._objects.guarded import with_credential
-from quorum._objects.immutable import Immutable, LastAnswers
 from quorum._objects.large_results import digest_of_answer
 from quorum._objects.rows import Rows, split_patch
 from quorum._remote.core.choice import LockedOut
@@ -51,6 +50,7 @@ from quorum._remote.last_reads import ROWS_MIN, LastRead, LastReads
 from quorum._remote.methods import describe, describe_query
 from quorum._remote.protocol import AGE, UNCHANGED, WITH_BASE
 from quorum._trio.backup_file import write_backup
+from quorum._values.immutable import Immutable, LastAnswers
 from quorum.codec import unpack_mark
 from quorum.errors import (
     AppliedWithoutResult,
@@ -62,9 +62,9 @@ from quorum.errors import (
 )
 from quorum.net._tls import BaseTls, Tls, choose_tls
 from quorum.storage._disk import Disk
-from quorumkit._addresses import address_list
 from quorumkit._dialler.on_trio import OpenStream
 from quorumkit._errors import reason_of
+from quorumkit._net.addresses import address_list
 from quorumkit._system import is_uwsgi_master, require_trio
 
 P = ParamSpec("P")

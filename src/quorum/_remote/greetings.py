@@ -11,8 +11,8 @@ from quorum._remote.core.cluster import KnownCluster
 from quorum._remote.core.connection import ClientConnection, Greeting
 from quorum.errors import QuorumError
 from quorum.net._tls import BaseTls
-from quorumkit._addresses import Address, format_address
 from quorumkit._dialler.on_trio import OpenStream
+from quorumkit._net.addresses import Address, format_address
 
 Answers: TypeAlias = dict[Address, Greeting | str]
 """The greeting of each server that was asked, or the reason why there is none."""

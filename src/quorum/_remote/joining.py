@@ -24,11 +24,11 @@ from quorum._trio.server import Server
 from quorum.errors import ConfigError, QuorumError, WrongCluster
 from quorum.net._tcp import TcpLinks
 from quorum.net._tls import BaseTls
-from quorumkit._addresses import Address, format_address
-from quorumkit._cluster_ids import succeeds
 from quorumkit._dialler.policy import DialError
-from quorumkit._nursery import background_tasks
-from quorumkit._outage import Outage
+from quorumkit._net.addresses import Address, format_address
+from quorumkit._net.cluster_ids import succeeds
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tasks.outage import Outage
 
 RETRY_SECONDS: Final = 1.0
 ANSWER_SECONDS_MAX: Final = 15.0

@@ -20,7 +20,7 @@ A client that has given up a watch sends `[another number, "cancel", number]`, a
 replies.
 
 Replies come in any order. The first request is `hello`; `service` lists the other operations.
-With it, both ends offer their versions (`quorumkit._versions`). Later releases may add values:
+With it, both ends offer their versions (`quorumkit._net.versions`). Later releases may add values:
 
     request  [0, "hello", oldest, newest, ...]
     result   [oldest, newest, members, the server's name, its leader, whether it has room,
@@ -44,8 +44,8 @@ from quorum._objects.failures import details_for_client
 from quorum.net._client_port import BODY_BYTES_MAX
 from quorum.net._framing import frame
 from quorumkit._errors import reason_of
-from quorumkit._strict_cbor import STRICT
-from quorumkit._versions import Versions, negotiate
+from quorumkit._net.strict_cbor import STRICT
+from quorumkit._net.versions import Versions, negotiate
 
 VERSIONS: Final = Versions(3, 4)
 

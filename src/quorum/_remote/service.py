@@ -70,10 +70,10 @@ from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._bridge.callers import Facade
 from quorumkit._errors import first_error
-from quorumkit._nursery import background_tasks
-from quorumkit._strict_cbor import STRICT
-from quorumkit._versions import Versions
-from quorumkit._waiting_room import WaitingRoom
+from quorumkit._net.strict_cbor import STRICT
+from quorumkit._net.versions import Versions
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tasks.waiting_room import WaitingRoom
 
 REQUEST_BYTES_MAX: Final = 128 << 20
 """Memory for all clients' requests and unsent replies. Further requests fail with `Overloaded`."""

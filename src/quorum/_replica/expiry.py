@@ -13,7 +13,7 @@ import trio
 from quorum._log import log_event
 from quorum._trio.server import Server
 from quorum.errors import CommandFailed, Indeterminate, QuorumError, Unavailable
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 FAILURE_SECONDS: Final = 5.0
 """The pause after a tick has failed."""

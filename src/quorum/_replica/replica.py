@@ -27,6 +27,7 @@ from quorum._calls.undo import Claim, Claims, open_claims
 from quorum._calls.watches import Update, Watches
 from quorum._config import Config, tuned
 from quorum._core.messages import NodeId, message_bytes
+from quorum._machine.running import serving
 from quorum._machine.session_requests import HEADER_BYTES
 from quorum._objects.batch_format import join_calls
 from quorum._objects.commands import CommandMethod, Path, command_of, marked
@@ -34,9 +35,7 @@ from quorum._objects.expiring import Expiring
 from quorum._objects.guarded import caller_of
 from quorum._objects.large_results import decode_command_result, is_large_answer, is_simulated
 from quorum._objects.listeners import never_changes
-from quorum._objects.object_graph import field_names
 from quorum._objects.replicated_object import Replicated, Write, part_of, with_sessions
-from quorum._objects.running import serving
 from quorum._remote.methods import describe_query, find_query
 from quorum._remote.service import Service
 from quorum._replica.expiry import expire_while_leading
@@ -45,8 +44,9 @@ from quorum._trio.server import (
     call_meters,
     has_state,
     loop_of,
-    open_server,
 )
+from quorum._trio.startup import open_server
+from quorum._values.object_graph import field_names
 from quorum.errors import (
     ConfigError,
     QuorumError,
@@ -58,8 +58,8 @@ from quorum.net._client_port import ClientPort
 from quorum.net._link import Link
 from quorum.storage import Storage
 from quorumkit._errors import reason_of
-from quorumkit._nursery import background_tasks
-from quorumkit._waiting_room import WaitingRoom
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tasks.waiting_room import WaitingRoom
 
 S = TypeVar("S")
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from quorum._replica.replica import Replica, open_replica
 from quorum._trio.server import handing_over
 from quorum.net._tls import Tls
 from quorum.settings import Settings, load_settings
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 S = TypeVar("S")
 

@@ -25,7 +25,7 @@ from quorum.storage import StoredSnapshot
 from quorum.storage._acceptance import directory_of, forget_accepted, load_accepted
 from quorum.storage._applied_record import pack_progress, pack_record
 from quorum.storage._memory_storage import MemorySnapshot
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 BACKUPS_MAX: Final = 3
 """The number of replaced states that a data directory keeps. The oldest one is deleted."""

@@ -8,18 +8,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
-from functools import partial
-from logging import WARNING
 from math import inf
 from pathlib import Path
-from random import Random
 from typing import Any, TypeVar
 
 import attrs
 import trio
 
 from quorum import health
-from quorum._config import Config
 from quorum._core.effects import Announce, Refusal, Role
 from quorum._core.messages import (
     NO_VERSION,
@@ -29,40 +25,23 @@ from quorum._core.messages import (
     NodeId,
     SnapshotMark,
     Term,
-    check_name,
 )
-from quorum._core.raft import Raft, Statistics
-from quorum._log import log_event
-from quorum._machine.command_code import command_code_of
+from quorum._core.raft import Statistics
 from quorum._machine.state_machine import (
-    StateMachine,
-    check_usable,
-    check_version,
-    resume_version,
     succeeded,
 )
-from quorum._trio.addresses import keep_address
 from quorum._trio.backup_file import write_backup
-from quorum._trio.clean_stop import save_state
 from quorum._trio.counters import CallMeter, Counters
-from quorum._trio.difference_keeper import keep_differences
 from quorum._trio.futures import Waiter
 from quorum._trio.loop import Loop
-from quorum._trio.machine_host import MachineHost
-from quorum._trio.recorder import load_record
-from quorum._trio.recovery import finish_recovery
-from quorum._trio.replay_check import applied_index_of, replay, stop_without_leader, without_tail
 from quorum._trio.upgrade import upgrade
-from quorum.errors import ChangeRefused, ConfigError, DiskStalled, Indeterminate, QuorumError
-from quorum.net._link import Link
-from quorum.net._tcp import TcpLinks
-from quorum.pending._futures import differs, stopped
-from quorum.storage import Storage, StoredSnapshot, check_complete
+from quorum.errors import ChangeRefused, DiskStalled, Indeterminate, QuorumError
+from quorum.pending._futures import differs
+from quorum.storage import StoredSnapshot
 from quorum.storage._disk import Disk
-from quorumkit._addresses import WILDCARDS, parse_address
-from quorumkit._certificates import CertificateExpiry
-from quorumkit._nursery import background_tasks
-from quorumkit._system import require_trio, switching_often_in_thread
+from quorumkit._net.addresses import WILDCARDS, parse_address
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tls.certificates import CertificateExpiry
 
 T = TypeVar("T")
 
@@ -72,9 +51,6 @@ HAND_OVER_TIMEOUTS = 2
 OTHER_CHANGE_TIMEOUTS = 10
 """Election timeouts for which adding, removing or replacing a member waits for other changes."""
 _OTHER_CHANGE = Refusal.CHANGE_PENDING.value, Refusal.CONFLICT.value
-
-NO_LEADER_SECONDS_MIN = 5.0
-"""Time without a leader after which the log has a warning; at least ten election timeouts."""
 
 
 class Server:
@@ -574,194 +550,3 @@ async def open_current_snapshot(server: Server) -> tuple[SnapshotMark, StoredSna
     await server.take_snapshot()
     mark = loop.core.snapshot_mark
     return mark, await loop.storage.open_snapshot(mark)
-
-
-def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
-    """Raise `ConfigError` if the storage or the link names another server or cluster."""
-    try:
-        check_name(id)
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
-    for what, names in (
-        ("servers", [id, getattr(storage, "node", id), getattr(links, "id", id)]),
-        ("clusters", [part.cluster for part in (storage, links) if hasattr(part, "cluster")]),
-    ):
-        if len(set(names)) > 1:
-            raise ConfigError(
-                f"server, storage and links were given the names of different {what}, "
-                f"{' and '.join(map(repr, dict.fromkeys(names)))}: give all of them the same"
-            )
-
-
-async def _warn_without_leader(server: Server, seconds: float) -> None:
-    """Log a warning, with the likely reason, whenever there has been no leader for `seconds`."""
-    with suppress(QuorumError):  # until the server stops
-        seen = await server.wait_role_change()
-        while True:
-            with trio.move_on_after(seconds) as patience:
-                while seen.leader is None:
-                    seen = await server.wait_role_change(seen)
-            if patience.cancelled_caught:
-                _log_missing_leader(server.statistics(), seconds)
-                while seen.leader is None:
-                    seen = await server.wait_role_change(seen)
-            while seen.leader is not None:
-                seen = await server.wait_role_change(seen)
-
-
-def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
-    if not statistics.members.everyone:
-        log_event(
-            WARNING,
-            "waiting",
-            "%(server)s has no members, and no leader has contacted it. If its cluster exists, "
-            "give it a `join` that it can reach, or call `add_member` in that cluster. Only if the "
-            "cluster has never run, stop one server, run `quorum init` on its directory, and start "
-            "it again; at any other time, that founds a second cluster",
-            server=statistics.id,
-        )
-    elif not statistics.removed:  # a removed server has already logged why it has no leader
-        log_event(
-            WARNING,
-            "no_leader",
-            "%(server)s has had no leader for %(seconds)d s, so it accepts no writes. Voters: "
-            "%(voters)s; without an answer: %(silent)s",
-            server=statistics.id,
-            seconds=seconds,
-            voters=", ".join(statistics.members.voters),
-            silent=", ".join(statistics.silent) or "none",
-        )
-
-
-def _log_expiry(server: NodeId, level: int, warning: str) -> None:
-    log_event(level, "certificate_expires", "%(warning)s", server=server, warning=warning)
-
-
-async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
-    id: NodeId,
-    host: MachineHost,
-    storage: Storage,
-    links: Link,
-    config: Config,
-    random: Random,
-    check: int,
-) -> Loop:
-    """Load the storage, and return the loop with the state from before the restart."""
-    machine, found = host.machine, await storage.load()
-    await host.open(storage)
-    recovered = await finish_recovery(id, host, storage, found)
-    kept, config = host.mark_in(recovered), host.adapt(config)
-    check_version(machine, recovered.mark.version, recovered.mark.index)
-    code = command_code_of(machine) if host.observer is None else None
-    record = (
-        await load_record(storage, found.server_id)
-        if machine.has_digest and host.observer is None
-        else None
-    )
-    applied = kept.index if kept else 0
-    if code is not None:
-        recovered = without_tail(recovered, record)
-        applied = applied_index_of(record, recovered)
-    core = Raft(
-        id,
-        recovered,
-        config,
-        now=trio.current_time(),
-        random=random,
-        machine_version=machine.version,
-        machine_release=machine.release,
-        machine_schemas=code.schemas if code else b"",
-        searching=True,
-        applied=applied,
-        code=code.identity if code else 0,
-        difference=record.difference if record else None,
-        # The entries after the snapshot run again, perhaps with another effect.
-        agreed=min(record.agreed, recovered.mark.index) if record else 0,
-    )
-    loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
-    if kept is not None:
-        await loop.applier.resume(kept)
-    if code is not None:
-        await replay(loop, recovered, record)
-    return loop
-
-
-def _start_duties(server: Server, nursery: trio.Nursery) -> None:
-    """Start the tasks that look after a server beside its loop."""
-    loop = loop_of(server)
-    seconds = max(NO_LEADER_SECONDS_MIN, 10 * loop.config.election_timeout)
-    nursery.start_soon(_warn_without_leader, server, seconds)
-    if expiry := certificate_expiry(server):
-        nursery.start_soon(expiry.run, partial(_log_expiry, server.id))
-    if isinstance(loop.links, TcpLinks):
-        keep = partial(keep_address, loop, loop.links.announcer, nursery)
-        nursery.start_soon(loop.supervise, keep)
-    nursery.start_soon(loop.supervise, partial(keep_differences, loop))
-    nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
-    folder = loop.storage.state_directory and loop.storage.state_directory.parent
-    resume = partial(loop.full_disk.run, folder, server.transfer_leadership)
-    nursery.start_soon(loop.supervise, resume)
-
-
-@asynccontextmanager
-async def open_server(
-    id: NodeId,
-    machine: StateMachine,
-    *,
-    storage: Storage,
-    links: Link,
-    config: Config = Config(),  # noqa: B008 - a frozen value
-    random: Random | None = None,
-    check: int = 0,
-    timeout: float = inf,  # noqa: ASYNC109 - it limits each request, not this function
-) -> AsyncIterator[Server]:
-    """Run a server for as long as the `async with` block; leaving it stops the server.
-
-    `machine` must be in its initial state: snapshot and log bring it up to date, or, if it is
-    `OnDisk`, its own files and the rest of the log. The storage is
-    closed at the end. When the storage, the machine or the link fails, the block is cancelled and
-    the error raised. `random` must differ between servers, and between starts of one; by
-    default it does. After `timeout` seconds a read raises `Unavailable`, and a command or a change
-    `Indeterminate`.
-
-    The servers compare the states of a machine with a `state_digest` from time to time. In tests,
-    `check=1` takes a digest after every entry, so that a difference is reported with its exact
-    entry. A higher number takes one at each multiple. These digests block the event loop.
-    """
-    require_trio("quorum")
-    loop: Loop | None = None
-    host: MachineHost | None = None
-    problem: Exception | None = None
-    try:
-        _check_names(id, storage, links)
-        check_complete(storage)
-        check_usable(machine)
-        host = MachineHost(machine)
-        await host.call(lambda: resume_version(machine, 1, 0))
-        loop = await _prepare(id, host, storage, links, config, random or Random(), check)
-        loop.pending.timeout, stored = timeout, loop.core.snapshot_mark
-        async with trio.open_nursery() as nursery:
-            try:
-                with switching_often_in_thread(), trio.CancelScope() as block:
-                    await loop.start(nursery, stop=block.cancel)
-                    server = Server(loop)
-                    _start_duties(server, nursery)
-                    yield server
-            except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
-                problem = error
-            finally:
-                loop.close(stopped)
-                nursery.cancel_scope.cancel()
-    finally:
-        with trio.CancelScope(shield=True):
-            try:
-                if loop is not None:
-                    await save_state(loop, stored)
-                if host is not None:
-                    await host.close()
-            finally:
-                await storage.close()
-        if loop is not None and loop.failure is not None:
-            raise loop.failure from problem  # even if the caller was cancelled meanwhile
-    if problem is not None:
-        raise problem

@@ -12,7 +12,7 @@ from quorum._core.events import NOT_REHEARSED
 from quorum._objects.failures import as_own_type, details_of
 from quorum._trio.loop import Loop
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 UPGRADE_TIMEOUTS: Final = 4
 """Election timeouts for which a request that was refused is repeated."""

@@ -24,7 +24,6 @@ import trio
 
 from quorum import ClusterRecovered
 from quorum._log import log_event
-from quorum.batteries._job_adapters import call_plain_job, open_with_thread_job
 from quorum.batteries._lock import (
     EXPIRY_MARGIN,
     LEASE,
@@ -36,11 +35,12 @@ from quorum.batteries._lock import (
     check_lease,
     hold,
 )
+from quorum.batteries._scheduling.adapters import call_plain_job, open_with_thread_job
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncOpening, outlast
 from quorumkit._bridge.from_threads import is_blocking
 from quorumkit._bridge.opening import Opening
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 AsyncJob: TypeAlias = Callable[[Token], Awaitable[object]]
 ThreadJob: TypeAlias = Callable[[Token], object]

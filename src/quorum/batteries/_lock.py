@@ -55,8 +55,8 @@ from quorum._objects.topics import note_change, note_read, tracked
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
-from quorumkit._leased import Leased
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.leased import Leased
+from quorumkit._tasks.nursery import background_tasks
 
 LEASE: Final = 15.0
 """Seconds until the lock of a crashed holder expires."""

@@ -20,13 +20,13 @@ import attrs
 import cbor2
 
 from quorum._machine.local_errors import raise_if_local
-from quorum._objects.conversion import Form
-from quorum._objects.custom_types import CUSTOM_TYPES
-from quorum._objects.object_graph import SCALARS, field_names
-from quorum._objects.pydantic_models import is_model
-from quorum._objects.records import field_defaults
-from quorum._objects.running import RUNNING
+from quorum._machine.running import RUNNING
 from quorum._replica.replica import RESULT_BYTES_MAX
+from quorum._values.conversion import Form
+from quorum._values.custom_types import CUSTOM_TYPES
+from quorum._values.object_graph import SCALARS, field_names
+from quorum._values.pydantic_models import is_model
+from quorum._values.records import field_defaults
 
 VALUE_BYTES: Final = 16
 """The size of a value besides its contents. Replicas must agree on it, so never change it."""

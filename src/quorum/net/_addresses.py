@@ -18,7 +18,7 @@ from ipaddress import ip_address
 from attrs import define, field
 
 from quorum.net.wire import Announcement
-from quorumkit._addresses import WILDCARDS, Address, is_ip_address, is_localhost
+from quorumkit._net.addresses import WILDCARDS, Address, is_ip_address, is_localhost
 
 CONFIRMED_MAX = 16
 """Addresses that a server remembers to have been reached at. The oldest one is forgotten."""

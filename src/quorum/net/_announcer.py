@@ -15,9 +15,9 @@ from quorum.net._connection import HANDSHAKE_TIMEOUT, Stream, read_bodies
 from quorum.net._framing import FrameReader, frame
 from quorum.net._peer import Peer, Process
 from quorum.net.wire import Announcement
-from quorumkit._addresses import Address, format_address, parse_address
-from quorumkit._backoff import pauses
-from quorumkit._streams import raw_stream
+from quorumkit._net.addresses import Address, format_address, parse_address
+from quorumkit._net.streams import raw_stream
+from quorumkit._tasks.backoff import pauses
 
 PROBE_PAUSE_MIN, PROBE_PAUSE_MAX = 0.5, 60.0
 """Seconds between two probes of a peer that does not answer at the best of its addresses."""

@@ -28,12 +28,12 @@ from quorum.net._connection import (
 )
 from quorum.net._framing import MAGIC, PREFIX, FrameReader
 from quorum.net._tls import BaseTls, Tls
-from quorumkit._certificates import begins_with_tls, certificate_names
-from quorumkit._handshakes import Handshakes
-from quorumkit._listeners import peer_host
-from quorumkit._nursery import background_tasks
-from quorumkit._outage import Outage
+from quorumkit._net.handshakes import Handshakes
+from quorumkit._net.listeners import peer_host
 from quorumkit._system import allow_open_files
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tasks.outage import Outage
+from quorumkit._tls.certificates import begins_with_tls, certificate_names
 
 CLIENTS_MAX = 2048
 """Connections of clients to one server, after their handshakes; more are closed."""

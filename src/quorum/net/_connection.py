@@ -31,9 +31,9 @@ import trio
 from quorum.errors import ProtocolError
 from quorum.net._framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
-from quorumkit._certificates import SECRET_HINT, TLS_HANDSHAKE
-from quorumkit._listeners import peer_host
-from quorumkit._streams import Bytes, TlsStream, encrypt_for, raw_stream, receive_next, send_now
+from quorumkit._net.listeners import peer_host
+from quorumkit._net.streams import Bytes, TlsStream, encrypt_for, raw_stream, receive_next, send_now
+from quorumkit._tls.certificates import SECRET_HINT, TLS_HANDSHAKE
 
 NO_TLS_HERE = "the caller uses TLS, this server does not: give it the secret, or certificates"
 

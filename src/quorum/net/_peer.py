@@ -15,9 +15,9 @@ from quorum.net._addresses import candidates
 from quorum.net._connection import Connection
 from quorum.net._framing import frame
 from quorum.net.wire import Announcement, encode
-from quorumkit._addresses import Address
 from quorumkit._dialler import Dialler
-from quorumkit._outage import Outage
+from quorumkit._net.addresses import Address
+from quorumkit._tasks.outage import Outage
 
 WAITING_BYTES_MAX = 1 << 20
 """Bytes kept for a peer while there is no connection. The oldest frames are dropped; the newest one

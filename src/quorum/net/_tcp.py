@@ -53,12 +53,18 @@ from quorum.net._peer import Peer, Process, frames_by_peer
 from quorum.net._tls import Tls, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
-from quorumkit._addresses import WILDCARDS, Address, check_address, format_address, parse_address
-from quorumkit._certificates import certificate_names, uses_secret
 from quorumkit._dialler import DialError, Dialler, on_trio
-from quorumkit._listeners import open_tcp_listeners, peer_host
-from quorumkit._outage import Outage
-from quorumkit._streams import TlsStream
+from quorumkit._net.addresses import (
+    WILDCARDS,
+    Address,
+    check_address,
+    format_address,
+    parse_address,
+)
+from quorumkit._net.listeners import open_tcp_listeners, peer_host
+from quorumkit._net.streams import TlsStream
+from quorumkit._tasks.outage import Outage
+from quorumkit._tls.certificates import certificate_names, uses_secret
 
 __all__ = ["MAGIC", "TcpLinks"]
 

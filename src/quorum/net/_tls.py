@@ -28,7 +28,8 @@ from quorum._log import log_event
 from quorum.errors import ConfigError, ProtocolError
 from quorum.net._connection import read_magic, tune
 from quorum.net._framing import MAGIC
-from quorumkit._certificates import (
+from quorumkit._net.streams import TlsStream
+from quorumkit._tls.certificates import (
     TLS_HANDSHAKE,
     CertificateExpiry,
     Certificates,
@@ -38,8 +39,7 @@ from quorumkit._certificates import (
     start_tls,
     uses_secret,
 )
-from quorumkit._secret import read_secret
-from quorumkit._streams import TlsStream
+from quorumkit._tls.secret import read_secret
 
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:

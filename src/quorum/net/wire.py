@@ -4,7 +4,7 @@ A connection is a sequence of frames (`quorum.net._framing`), each with one body
 first one each way is a `Hello`; its purpose decides what follows: messages, or one
 `InstallSnapshot` and its chunks. A body is version u8 · type u8 · fields.
 
-A `Hello` offers a range of versions (`quorumkit._versions`), and its layout is the same in all of
+A `Hello` offers a range of versions (`quorumkit._net.versions`), and has the same layout in all of
 them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five texts · additions of
 later releases, which are ignored. The first addition is an optional `Announcement`: index u64 · two
 lengths u16 · two addresses. All other bodies have the highest version that both ends offer.
@@ -67,8 +67,8 @@ from quorum._core.messages import (
 from quorum.codec import COMMANDS_MAX, pack, pack_mark, unpack, unpack_mark, unpack_members
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net._framing import FRAME_BYTES_MAX
-from quorumkit._addresses import Address, format_address, parse_address
-from quorumkit._versions import Versions, negotiate
+from quorumkit._net.addresses import Address, format_address, parse_address
+from quorumkit._net.versions import Versions, negotiate
 
 __all__ = [
     "Hello",

@@ -14,8 +14,8 @@ from typing import Final
 from quorum._core.messages import ClusterId, Index
 from quorum.storage._disk import Disk, RealDisk, Source
 from quorum.storage._snapshot_file import read_mark
-from quorumkit._cluster_ids import succeeds
 from quorumkit._durable_files import check_replaceable
+from quorumkit._net.cluster_ids import succeeds
 
 _REGISTRY_MAGIC: Final = b"catalog-snapshot/"
 _REGISTRY_HEAD_BYTES_MAX: Final = 8192

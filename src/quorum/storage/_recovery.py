@@ -26,7 +26,7 @@ from quorum.storage._record_format import (
     read_record,
 )
 from quorum.storage._replay import Replay
-from quorumkit._versions import check_format
+from quorumkit._net.versions import check_format
 
 
 @frozen

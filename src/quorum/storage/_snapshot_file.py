@@ -33,7 +33,7 @@ from quorum.errors import UnsupportedFormat
 from quorum.storage import CHUNK_BYTES
 from quorum.storage._disk import Disk, File, Source, finish
 from quorumkit._behaviours import NEWER_BACKUPS, OLDEST_LIBRARY_VERSION
-from quorumkit._versions import check_format
+from quorumkit._net.versions import check_format
 
 SNAPSHOT_SYNC_BYTES = 16 << 20
 """A snapshot is synced after each such amount, so a sync of the log never waits behind more."""

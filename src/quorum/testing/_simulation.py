@@ -27,10 +27,10 @@ from quorum.testing._determinism import opened
 from quorum.testing._history import History
 from quorum.testing._reference import Reference, without_sessions
 from quorum.testing._simulated_cluster import SimulatedCluster
-from quorumkit._nursery import background_tasks
 from quorumkit._simulation.faults import disturb
 from quorumkit._simulation.run import Run, describe, objection
 from quorumkit._simulation.seeds import require_valid, run_seeds
+from quorumkit._tasks.nursery import background_tasks
 
 M = TypeVar("M")
 

@@ -15,12 +15,12 @@ from quorum._machine.state_machine import (
     snapshot_bytes,
     switch_version,
 )
-from quorum._objects.active_schema import STATE, result_key
 from quorum._objects.replicated_object import Replicated, with_sessions
-from quorum._objects.translation import Translator
-from quorum._objects.unions import TAG_PREFIX
 from quorum._replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
 from quorum._trio.backup_file import open_backup
+from quorum._values.active_schema import STATE, result_key
+from quorum._values.translation import Translator
+from quorum._values.unions import TAG_PREFIX
 from quorum.errors import MachineFailed
 from quorum.testing._determinism import opened, state_bytes
 from quorum.testing._reference import without_sessions

@@ -14,7 +14,7 @@ import trio
 from outcome import Error, Maybe, Value
 
 from quorumkit._bridge.portal import Cancellable, Ended, Portal, Reply, Start, interrupted
-from quorumkit._leased import Leased
+from quorumkit._tasks.leased import Leased
 
 P = ParamSpec("P")
 S = TypeVar("S")

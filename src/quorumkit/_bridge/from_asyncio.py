@@ -29,7 +29,7 @@ from quorumkit._bridge.callers import (
 from quorumkit._bridge.opening import OPEN
 from quorumkit._bridge.portal import Portal, Start, start_portal, with_portal
 from quorumkit._bridge.user_functions import Adapt, UserLoop, adapted, call_adapted
-from quorumkit._leased import Leased
+from quorumkit._tasks.leased import Leased
 
 A = TypeVar("A")
 F = TypeVar("F")

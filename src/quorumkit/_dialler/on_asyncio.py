@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from quorumkit._addresses import Address
 from quorumkit._dialler.on_threads import start_lookup
 from quorumkit._dialler.policy import Attempt, Closable, Dialler
+from quorumkit._net.addresses import Address
 
 T = TypeVar("T", bound=Closable)
 

@@ -10,8 +10,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TypeVar
 
-from quorumkit._addresses import Address
 from quorumkit._dialler.policy import Attempt, Closable, DialError, Dialler, Lookup
+from quorumkit._net.addresses import Address
 
 T = TypeVar("T", bound=Closable)
 R = TypeVar("R")

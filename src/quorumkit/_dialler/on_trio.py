@@ -8,11 +8,11 @@ from typing import Any, TypeAlias, TypeVar
 
 import trio
 
-from quorumkit._addresses import Address, format_address
 from quorumkit._dialler.policy import Attempt, Dialler, Lookup
 from quorumkit._errors import first_error
-from quorumkit._nursery import background_tasks
-from quorumkit._wakeup import Wakeup
+from quorumkit._net.addresses import Address, format_address
+from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tasks.wakeup import Wakeup
 
 T = TypeVar("T")
 

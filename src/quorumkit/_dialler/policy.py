@@ -20,8 +20,8 @@ from typing import Final, Protocol
 
 from attrs import define, field, frozen
 
-from quorumkit._addresses import Address, format_address, is_ip_address
-from quorumkit._backoff import pauses
+from quorumkit._net.addresses import Address, format_address, is_ip_address
+from quorumkit._tasks.backoff import pauses
 
 RESOLUTION_DELAY: Final = 0.05
 """Seconds for which a race waits for lookups before it begins with the addresses that it knows."""

@@ -22,8 +22,8 @@ from zlib import crc32
 
 from attrs import frozen
 
-from quorumkit._addresses import PORT_MAX
 from quorumkit._contract import HALF_DONE, ROUNDING, invalid_time, refuse_foreign
+from quorumkit._net.addresses import PORT_MAX
 from rumor._config import Config
 from rumor._core import (
     anti_entropy,

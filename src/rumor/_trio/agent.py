@@ -9,7 +9,7 @@ from types import MappingProxyType
 import trio
 from attrs import asdict
 
-from quorumkit._addresses import address_list
+from quorumkit._net.addresses import address_list
 from rumor._core.effects import (
     RecordChanged,
     Unreachable,

@@ -12,8 +12,8 @@ from typing import Any
 import trio
 from attrs import field, frozen
 
-from quorumkit._addresses import format_address
 from quorumkit._event_log import log_event
+from quorumkit._net.addresses import format_address
 from rumor._core.effects import Send
 from rumor._core.events import Received
 from rumor._core.messages import Address, Name

@@ -11,11 +11,11 @@ from types import MappingProxyType
 
 import trio
 
-from quorumkit._addresses import WILDCARDS, is_ip_address, parse_address
 from quorumkit._event_log import log_event
-from quorumkit._listeners import ANY_IPV6
-from quorumkit._nursery import background_tasks
+from quorumkit._net.addresses import WILDCARDS, is_ip_address, parse_address
+from quorumkit._net.listeners import ANY_IPV6
 from quorumkit._system import require_trio
+from quorumkit._tasks.nursery import background_tasks
 from rumor._config import Config
 from rumor._core.messages import Address, Name, Peer
 from rumor._core.swim import Swim

@@ -20,10 +20,10 @@ from typing import Final
 
 import trio
 
-from quorumkit._addresses import WILDCARDS, format_address, is_localhost
 from quorumkit._event_log import log_event
-from quorumkit._listeners import ANY_IPV6
-from quorumkit._outage import Outage
+from quorumkit._net.addresses import WILDCARDS, format_address, is_localhost
+from quorumkit._net.listeners import ANY_IPV6
+from quorumkit._tasks.outage import Outage
 from rumor._core.messages import Address, is_member_host
 from rumor._seeds import ResolveError, resolve
 

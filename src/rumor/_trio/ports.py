@@ -12,8 +12,8 @@ from typing import Protocol
 import trio
 from attrs import define
 
-from quorumkit._addresses import WILDCARDS
-from quorumkit._listeners import open_tcp_listeners, plain_host
+from quorumkit._net.addresses import WILDCARDS
+from quorumkit._net.listeners import open_tcp_listeners, plain_host
 from quorumkit._system import DATAGRAM_BYTES_MAX, PORT_TAKEN, open_socket
 from rumor._core.messages import Address
 

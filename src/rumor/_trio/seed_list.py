@@ -8,9 +8,9 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 import trio
 from attrs import define, field
 
-from quorumkit._addresses import format_address
 from quorumkit._event_log import log_event
-from quorumkit._outage import Outage
+from quorumkit._net.addresses import format_address
+from quorumkit._tasks.outage import Outage
 from rumor._core.events import SeedResolved
 from rumor._core.messages import Address, Name, Peer
 from rumor._errors import JoinFailed

@@ -12,10 +12,10 @@ from typing import Any
 
 import trio
 
-from quorumkit._addresses import format_address
 from quorumkit._event_log import log_event
-from quorumkit._handshakes import Handshakes
-from quorumkit._listeners import peer_host
+from quorumkit._net.addresses import format_address
+from quorumkit._net.handshakes import Handshakes
+from quorumkit._net.listeners import peer_host
 from rumor._config import Config
 from rumor._core.effects import SendRequest
 from rumor._core.messages import Address, Refusal, Refused, Reply, Request

@@ -11,8 +11,8 @@ from typing import Any, Self
 import trio
 from attrs import define, field
 
-from quorumkit._addresses import format_address
 from quorumkit._event_log import log_event
+from quorumkit._net.addresses import format_address
 from rumor._core.effects import (
     Conflicted,
     EventsLost,

@@ -15,10 +15,10 @@ from typing import Final, Generic, Protocol, TypeVar
 
 import trio
 
-from quorumkit._nursery import background_tasks
 from quorumkit._simulation.faults import describe_partition, disturb
 from quorumkit._simulation.run import Run, describe, objection
 from quorumkit._simulation.seeds import require_valid, run_seeds
+from quorumkit._tasks.nursery import background_tasks
 from rumor._config import Config
 from rumor._core.messages import Name
 from rumor._errors import AgentClosed, JoinFailed, KeysIncomplete, NotFailed, Overloaded, RumorError

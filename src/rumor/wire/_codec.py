@@ -11,7 +11,7 @@ Then it carries one frame in each direction: four bytes of length, and that many
     00 oldest(1) newest(1) length(1) additions(length) 04 label(4) [kind, field, …]
     └────────────────── the offer ───────────────────┘
 
-The *offer* has the versions that the sender speaks (:mod:`quorumkit._versions`), and room for the
+The *offer* has the sender's versions (:mod:`quorumkit._net.versions`), and room for the
 additions of later releases, which are ignored. A member writes its oldest version to another until
 it has seen that one's offer. The reply to a request without a common version is the offer alone.
 
@@ -37,8 +37,8 @@ from typing import Any, Final
 
 import cbor2
 
-from quorumkit._strict_cbor import STRICT
-from quorumkit._versions import Versions, negotiate
+from quorumkit._net.strict_cbor import STRICT
+from quorumkit._net.versions import Versions, negotiate
 from rumor._core.messages import META_BYTES_MAX, GossipItem, Message, Name, Reply, Request
 from rumor._errors import ConfigError, ForeignCluster, MetaTooLarge, NoCommonVersion, ProtocolError
 from rumor.wire._encoding import encoded_fields

@@ -12,14 +12,14 @@ from attrs import evolve
 
 import quorum
 from catalog import AccessConfig, ChangeKind, Node, Service, Unavailable, View
-from catalog._port import channel, differences, handshake
-from catalog._port.offers import Offers
 from catalog._registry.keys.values import KeyChange
+from catalog._rpc import channel, differences, handshake
+from catalog._rpc.offers import Offers
 from catalog.errors import Indeterminate
 from catalog.parts import Keys, Policy, Services, Tokens
 from catalog.testing import open_cluster
 from quorum.recover import recover
-from quorumkit._versions import Versions
+from quorumkit._net.versions import Versions
 from tests.catalog.node.access.conftest import ROOT, create
 
 NODES = "abcd"

@@ -19,7 +19,7 @@ from catalog._registry.services.values import Change, ChangeKind, Instance, Node
 from catalog._servers.servers import Servers
 from catalog.errors import NoPath, NoServers
 from catalog.testing import open_cluster
-from quorumkit._nursery import background_task
+from quorumkit._tasks.nursery import background_task
 
 ADDED, UPDATED, REMOVED = ChangeKind.ADDED, ChangeKind.UPDATED, ChangeKind.REMOVED
 

@@ -134,7 +134,7 @@ async def test_servers_with_and_without_access_control_found_no_cluster(autojump
 @pytest.mark.long
 def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
     """So it works for any state machine."""
-    code = "import sys, catalog._node.replicated; print(*sys.modules)"
+    code = "import sys, catalog._cluster.open_replica; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
     assert [] == [one for one in loaded if one.startswith("catalog._registry.base")]

@@ -17,7 +17,7 @@ from catalog.operator import AgentStatus, Membership, Operator
 from catalog.testing import open_cluster
 from quorum.batteries import Table
 from quorum.storage._acceptance import accept
-from quorumkit._addresses import parse_address
+from quorumkit._net.addresses import parse_address
 
 DRAWN = count()
 

@@ -18,15 +18,15 @@ from catalog import AgentConfig, Unavailable
 from catalog._client.remote import RemoteAgent
 from catalog._cluster.sockets import open_network
 from catalog._config.autopilot import AutopilotConfig
-from catalog._port.connections import Connections
-from catalog._port.handshake import Handshake, Hello
-from catalog._port.identity import ClusterIdentity
-from catalog._port.network import REGISTRY
+from catalog._rpc.connections import Connections
+from catalog._rpc.handshake import Handshake, Hello
+from catalog._rpc.identity import ClusterIdentity
+from catalog._rpc.network import REGISTRY
 from catalog.operator import AgentStatus, Membership, Operator
 from quorum._cli.app import main
 from quorumkit import free_ports
-from quorumkit._addresses import parse_address
-from quorumkit._nursery import background_tasks
+from quorumkit._net.addresses import parse_address
+from quorumkit._tasks.nursery import background_tasks
 
 QUICK = AutopilotConfig(interval=0.1, stable_seconds=0.1)
 SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}

@@ -12,7 +12,7 @@ from catalog._config.addresses import parse_address
 from catalog._config.agent import AgentConfig
 from catalog.errors import ConfigError
 from quorum import Config
-from quorumkit._addresses import format_address
+from quorumkit._net.addresses import format_address
 
 
 @pytest.mark.parametrize(

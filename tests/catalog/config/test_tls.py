@@ -16,13 +16,13 @@ from catalog._cluster.raft_tls import ServersOnly
 from catalog._cluster.unique_name import UniqueName
 from catalog._config.addresses import parse_address
 from catalog._config.autopilot import AutopilotConfig
-from catalog._port.connections import Connections
-from catalog._port.errors import Unreachable
-from catalog._port.handshake import MAGIC, Handshake
+from catalog._rpc.connections import Connections
+from catalog._rpc.errors import Unreachable
+from catalog._rpc.handshake import MAGIC, Handshake
 from catalog.errors import ConfigError, StartError
 from catalog.operator import Operator, Wan
 from quorum.net._tcp import MAGIC as QUORUM_MAGIC
-from quorumkit._certificates import certificate_names, start_tls
+from quorumkit._tls.certificates import certificate_names, start_tls
 
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()

@@ -11,7 +11,7 @@ from catalog import Consistency, Indeterminate, ReadOptions, Service, Unavailabl
 from catalog._registry.keys.part import Keys
 from catalog.testing import open_cluster
 from quorum._calls.watches import Watches
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 pytestmark = pytest.mark.long
 

@@ -14,13 +14,13 @@ import rumor
 from catalog import Agent, AgentConfig, NoPath, Service, StartError, Unavailable, View, connect
 from catalog._members import MemberHealth
 from catalog._node.reconcile import SERVERS
-from catalog._port.connections import Connections
-from catalog._port.handshake import Handshake
 from catalog._registry.keys.part import Keys
+from catalog._rpc.connections import Connections
+from catalog._rpc.handshake import Handshake
 from catalog._wan.pool import WAN_MEMBERS
 from catalog.errors import NoServers
 from catalog.operator import KeyAction, Membership, Wan
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 from rumor._snapshot import MAGIC, Snapshot, pack, read
 
 LOCAL = rumor.Config.local()

@@ -17,9 +17,9 @@ from catalog import AgentConfig
 from catalog._callers import UNRESTRICTED
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
 from catalog._members import MemberHealth, Role
-from catalog._port.connections import NO_SERVER, Connections
-from catalog._port.errors import ConnectionLost, Unreachable
-from catalog._port.offers import call_of
+from catalog._rpc.connections import NO_SERVER, Connections
+from catalog._rpc.errors import ConnectionLost, Unreachable
+from catalog._rpc.offers import call_of
 from catalog._wan.view import WanMember, WanView
 from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers, Overloaded
 from catalog.operator import AgentStatus, Membership, Operator, Wan

@@ -3,7 +3,7 @@
 import pytest
 
 from catalog import NoPath
-from catalog._port.network import REGISTRY
+from catalog._rpc.network import REGISTRY
 from tests.catalog.wan.test_datacenters import settings
 
 

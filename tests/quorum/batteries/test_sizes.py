@@ -19,8 +19,8 @@ from pydantic import AnyUrl, BaseModel, Field, SecretBytes, SecretStr
 
 from quorum import Config, command, register_type
 from quorum._core.messages import Entries
-from quorum._objects.conversion import Form
 from quorum._objects.replicated_object import Replicated
+from quorum._values.conversion import Form
 from quorum.batteries import Leases, Queue
 from quorum.batteries._leases import HISTORY_BYTES_MAX
 from quorum.batteries._sizes import size_of

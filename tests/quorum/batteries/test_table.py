@@ -20,12 +20,12 @@ from hypothesis import strategies as st
 
 import quorum
 from quorum import command
+from quorum._machine.running import Running, context_of
 from quorum._machine.session_requests import command_request, open_request
 from quorum._objects import listeners
 from quorum._objects.as_json import select
 from quorum._objects.listeners import Listener
 from quorum._objects.replicated_object import INLINE_VALUES_MAX, with_sessions
-from quorum._objects.running import Running, context_of
 from quorum._objects.topics import EVERYTHING, noting_reads
 from quorum.batteries import Table
 from quorum.lowlevel import Replicated

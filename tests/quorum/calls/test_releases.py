@@ -35,7 +35,7 @@ from quorum.lowlevel import (
     open_replica,
     open_server,
 )
-from quorumkit._nursery import background_tasks
+from quorumkit._tasks.nursery import background_tasks
 
 NAMES = ("ann", "bob", "cem")
 

@@ -19,7 +19,7 @@ from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
 from quorumkit import free_ports
-from quorumkit._cluster_ids import succeeds
+from quorumkit._net.cluster_ids import succeeds
 
 QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.1)
 ALONE = Members(voters=("n1",))

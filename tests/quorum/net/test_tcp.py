@@ -35,7 +35,7 @@ from quorum.net._connection import Connection, greet, welcome
 from quorum.net._framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, Purpose, SnapshotChunk, encode, encode_chunk, encode_hello
 from quorum.storage._memory_storage import MemoryIncoming, MemorySnapshot
-from quorumkit._addresses import format_address
+from quorumkit._net.addresses import format_address
 from tests.quorum.net.helpers import Mailbox, call, open_links, wait_until
 
 MARK = SnapshotMark(7, 3, 0, Members(voters=("ann", "bob")))

@@ -25,7 +25,7 @@ from quorum.net._connection import greet
 from quorum.net._framing import MAGIC, frame
 from quorum.net.wire import Hello, encode_hello
 from quorum.storage._memory_storage import MemorySnapshot
-from quorumkit import _streams as streams
+from quorumkit._net import streams
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20

@@ -19,7 +19,7 @@ from quorum.net import _client_port as client_port
 from quorum.net import _connection as connection
 from quorum.net._framing import MAGIC, PREFIX
 from quorumkit import free_ports
-from quorumkit._addresses import parse_address
+from quorumkit._net.addresses import parse_address
 from quorumkit._system import allow_open_files
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.remote.test_client import App, Servers, current_connection

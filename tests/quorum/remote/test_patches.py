@@ -16,7 +16,7 @@ from quorum._objects.commands import CommandMethod
 from quorum._objects.rows import place_of_rows
 from quorum._remote import protocol, sent_rows
 from quorum.batteries import Table
-from quorumkit._versions import Versions
+from quorumkit._net.versions import Versions
 from tests.quorum.calls.test_slow_calls import parts
 
 ROWS = 100

@@ -9,7 +9,7 @@ import quorum
 from quorum._remote import joining
 from quorum.batteries import Counter
 from quorum.settings import load_settings
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.trio.site import NAMES, QUICK, Site
 

@@ -20,8 +20,8 @@ from quorum.net import _tcp as tcp
 from quorum.net._framing import MAGIC, PREFIX
 from quorum.net._tls import SecretTls
 from quorum.settings import load_settings
-from quorumkit._addresses import parse_address
-from quorumkit._secret import new_secret, read_secret
+from quorumkit._net.addresses import parse_address
+from quorumkit._tls.secret import new_secret, read_secret
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.trio.site import NAMES, Site
 

@@ -12,7 +12,7 @@ from quorum import Config
 from quorum.batteries import Counter
 from quorum.health import check
 from quorumkit import free_ports
-from quorumkit._addresses import parse_address
+from quorumkit._net.addresses import parse_address
 from tests.quorum.net.helpers import wait_until
 
 QUICK = Config(heartbeat=0.03, election_timeout=0.3)

@@ -19,7 +19,7 @@ from quorum.errors import Overloaded
 from quorum.lowlevel import CommandMachine, Sessions
 from quorum.net import _client_port as client_port
 from quorum.net._framing import MAGIC, PREFIX
-from quorumkit._addresses import parse_address
+from quorumkit._net.addresses import parse_address
 from tests.quorum.machine.test_sessions import entries_of
 from tests.quorum.remote.test_client import App, Servers
 

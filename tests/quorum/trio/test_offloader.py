@@ -17,9 +17,9 @@ from attrs import define, field
 from quorum import Config, command
 from quorum._machine import child_process
 from quorum._machine.child_process import ChildLost, can_fork, chunks_from_child
-from quorum._objects.conversion import Form
 from quorum._objects.object_snapshot import ObjectSnapshots
 from quorum._objects.replicated_object import INLINE_VALUES_MAX
+from quorum._values.conversion import Form
 from quorum.errors import SnapshotFailed
 from quorum.lowlevel import Replicated, open_replica
 from quorum.testing import open_cluster
@@ -144,7 +144,7 @@ async def test_heartbeats_continue_without_a_fork(monkeypatch):
 @pytest.mark.parametrize("count", [0, 3, 4, 8, 30])
 def test_a_large_set_is_sorted_in_runs(monkeypatch, count):
     """So the event loop runs between them. The order is that of one call of `sorted`."""
-    monkeypatch.setattr("quorum._objects.cattrs_types._RUN_ITEMS", 4)
+    monkeypatch.setattr("quorum._values.cattrs_types._RUN_ITEMS", 4)
     words = {str(number) for number in range(count)}
     assert sorted(words, key=int) == Form(set[str]).plain(words)
 

@@ -12,7 +12,7 @@ from unittest.mock import patch
 import trio
 
 import rumor
-from quorumkit._addresses import Address
+from quorumkit._net.addresses import Address
 from rumor._trio.memory import MemoryNetwork, MemoryPort
 from tests.simulation.api import network as tcp
 
@@ -77,7 +77,7 @@ class Network(tcp.Network):
         with (
             patch("trio.open_tcp_stream", self._connect),
             patch("trio.socket.getaddrinfo", self._look_up),
-            patch("catalog._port.listener._listen", self._listen),
+            patch("catalog._rpc.listener._listen", self._listen),
             patch("rumor.open_agent", partial(rumor.open_agent, open_port=self._open_port)),
         ):
             yield

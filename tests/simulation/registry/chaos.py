@@ -38,7 +38,7 @@ from catalog._config.autopilot import AutopilotConfig
 from catalog._node.local.difference import difference, stored_of
 from catalog._registry.services.checks import Status
 from quorum._config import Tuning
-from quorumkit._addresses import format_address
+from quorumkit._net.addresses import format_address
 from tests.simulation.raft.world.linearizability import unexplained
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

@@ -27,7 +27,7 @@ from quorum._core.messages import InstallSnapshot
 from quorum.errors import QuorumError
 from quorum.net._link import FindsCluster, Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
-from quorumkit._addresses import Address
+from quorumkit._net.addresses import Address
 from tests.simulation.registry.loops import Process
 
 __all__ = ["Link", "Machine", "Network", "Way", "address_of", "id_of"]

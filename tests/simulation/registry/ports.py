@@ -8,7 +8,7 @@ from functools import partial
 
 import trio
 
-from quorumkit._addresses import Address
+from quorumkit._net.addresses import Address
 from rumor._trio.memory import Datagrams
 from tests.simulation.registry.network import Machine, Network, Way
 

@@ -25,10 +25,10 @@ from catalog._cluster.data_directory import DataDirectory
 from catalog._cluster.wan_names import wan_name
 from catalog._node.compose import compose
 from catalog._node.local.registrar import Registrar
-from catalog._port.connections import Connections
-from catalog._port.handshake import Handshake
-from catalog._port.offers import Offers
-from catalog._port.serving import Answer, Serving
+from catalog._rpc.connections import Connections
+from catalog._rpc.handshake import Handshake
+from catalog._rpc.offers import Offers
+from catalog._rpc.serving import Answer, Serving
 from catalog.lowlevel import RunningNode
 from quorum._core.events import Recovered
 from quorum._core.messages import Entries, SnapshotMark
@@ -36,8 +36,8 @@ from quorum._machine.state_machine import SnapshotData, StateMachine
 from quorum._trio.observer import OBSERVER
 from quorum.net._link import Receiver
 from quorum.storage._memory_storage import MemoryStorage
-from quorumkit._addresses import Address, parse_address
-from quorumkit._nursery import background_tasks
+from quorumkit._net.addresses import Address, parse_address
+from quorumkit._tasks.nursery import background_tasks
 from tests.simulation.registry.loops import Process
 from tests.simulation.registry.network import Link, Network, address_of, id_of, is_public
 from tests.simulation.registry.ports import Accepting, Port, dial
@@ -112,7 +112,7 @@ class SimulatedDataDirectory(DataDirectory):
 
 
 class Sockets:
-    """The transports of an agent at one address; see `catalog._port.network`."""
+    """The transports of an agent at one address; see `catalog._rpc.network`."""
 
     expects_call = False
     """A sole founder starts at once."""

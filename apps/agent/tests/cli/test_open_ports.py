@@ -7,7 +7,7 @@ import pytest
 from catalog._config.open_ports import agent_warnings
 from catalog_agent.cli.config_file import parse_settings
 from catalog_agent.cli.interfaces import interface_warnings
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 
 TLS = 'tls_ca = "a"\ntls_cert = "b"\ntls_key = "c"\n'
 KEY = 'encrypt = "AAAAAAAAAAAAAAAAAAAAAA=="\n'

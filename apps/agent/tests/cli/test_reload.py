@@ -14,7 +14,7 @@ from catalog import connect
 from catalog._node.reconcile import SERVERS
 from catalog.operator import AgentControl
 from quorumkit import free_ports
-from quorumkit._secret import new_secret
+from quorumkit._tls.secret import new_secret
 from tests.catalog.conftest import PATIENCE
 
 

@@ -9,7 +9,7 @@ import trio
 
 from catalog._config.addresses import parse_address
 from catalog_agent.demo.relay import Link, Relay
-from quorumkit._addresses import Address, format_address
+from quorumkit._net.addresses import Address, format_address
 from rumor._trio.ports import SocketPort, open_sockets
 
 LIMIT_SECONDS = 20

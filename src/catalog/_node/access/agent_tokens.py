@@ -18,7 +18,7 @@ from catalog._callers import WRITE, Caller, Need, needs
 from catalog._config.access import AccessConfig
 from catalog._config.saved_files import SavedFile
 from catalog._log import log_event
-from catalog._port.offers import offered
+from catalog._rpc.offers import offered
 from catalog.errors import DISABLED, AccessDisabled, CatalogError
 
 FILE: Final = "tokens.json"

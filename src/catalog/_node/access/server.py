@@ -28,12 +28,12 @@ from catalog._log import log_event
 from catalog._members import AgentInfo
 from catalog._node.access.enforcement import EnforcementFollower
 from catalog._node.access.replication import Primary, Replication, ReplicationStatus
-from catalog._port.offers import CALLER_ADDRESS, AgentCall, call_of, offered
 from catalog._registry.access.authorizer import Authorizer
 from catalog._registry.access.part import OWN_CLUSTER, PRIMARY_CLUSTER, Tokens
 from catalog._registry.access.values import AccessRows, Enforcement, Mode, Token, mode_of
 from catalog._registry.calls import Reply
 from catalog._registry.indexes import Indexes
+from catalog._rpc.offers import CALLER_ADDRESS, AgentCall, call_of, offered
 from catalog._servers.options import ReadOptions
 from catalog._servers.servers import Servers
 from catalog.errors import (
@@ -45,9 +45,9 @@ from catalog.errors import (
     ProtocolError,
     Refused,
 )
-from quorumkit._addresses import Address
-from quorumkit._cluster_ids import split_id
-from quorumkit._nursery import background_tasks
+from quorumkit._net.addresses import Address
+from quorumkit._net.cluster_ids import split_id
+from quorumkit._tasks.nursery import background_tasks
 
 RESET_FILE: Final = "acl-bootstrap-reset"
 """A file in the leader's data directory with the index of the last bootstrap allows another one."""

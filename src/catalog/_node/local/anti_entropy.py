@@ -22,7 +22,7 @@ from catalog._node.local.registrations import NODE, LocalState
 from catalog._node.local.sync_interval import SyncInterval
 from catalog._node.local.writer import NodeWriter
 from catalog.errors import CatalogError, PermissionDenied, ProtocolError
-from quorumkit._outage import Outage
+from quorumkit._tasks.outage import Outage
 
 REFUSALS: Final = (PermissionDenied, quorum.CommandFailed, ProtocolError, ValueError, TypeError)
 """The errors by which one registration is refused. The last three mean that it cannot be sent."""

@@ -35,7 +35,7 @@ from catalog._registry.services.checks import Check, Status
 from catalog._registry.services.values import Service
 from catalog.errors import ProtocolError, StartError
 from quorumkit._durable_files import write_durably
-from quorumkit._versions import check_header
+from quorumkit._net.versions import check_header
 
 T = TypeVar("T")
 

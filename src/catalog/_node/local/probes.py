@@ -31,8 +31,8 @@ from catalog._registry.services.checks import (
 from catalog._registry.services.credentials import public_url
 from catalog.errors import ConfigError
 from catalog.limits import OUTPUT_CHARS_MAX
-from quorumkit._addresses import parse_address
 from quorumkit._errors import first_error
+from quorumkit._net.addresses import parse_address
 from quorumkit._system import IS_WINDOWS, describe_errno, end_process_group
 
 if TYPE_CHECKING:

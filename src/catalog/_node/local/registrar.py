@@ -30,18 +30,18 @@ from catalog._node.local.saver import Saver
 from catalog._node.local.sync_interval import SyncInterval
 from catalog._node.local.writer import NodeWriter
 from catalog._node.reconcile import RESTORED, node_of
-from catalog._port.offers import offered
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Check, Status, TtlCheck
 from catalog._registry.services.limits import is_host_name
 from catalog._registry.services.part import need_to_change
 from catalog._registry.services.values import NodeView, Service
+from catalog._rpc.offers import offered
 from catalog._servers.options import ReadOptions
 from catalog._servers.servers import Servers
 from catalog._statistics import Gauge
 from catalog.errors import CatalogError, NoLeader, NoServers, NotRegistered, PermissionDenied
 from catalog.limits import clip
-from quorumkit._cluster_ids import succeeds
+from quorumkit._net.cluster_ids import succeeds
 
 RESUME_SECONDS: Final = 60.0
 """The time after its start in which an agent uses check results from before the restart."""

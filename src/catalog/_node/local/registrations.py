@@ -23,6 +23,7 @@ from attrs import Factory, define, evolve, field, frozen
 from catalog._callers import WRITE, Caller, Need
 from catalog._log import log_event
 from catalog._members import Role
+from catalog._node.local.deadlines import Deadlines
 from catalog._node.local.health import CheckRun
 from catalog._node.local.persistence import CheckResult, SavedCheck, SavedRegistrations
 from catalog._node.reconcile import SERVERS
@@ -31,7 +32,6 @@ from catalog._registry.services.credentials import public_check
 from catalog._registry.services.values import GOSSIP, CheckState, Node, Service
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import NotRegistered
-from quorumkit._deadlines import Deadlines
 
 NODE = ""
 """The key of the node itself among the services."""

@@ -16,7 +16,7 @@ from catalog.limits import (
     integer_range,
     text_line,
 )
-from quorumkit._addresses import WILDCARDS
+from quorumkit._net.addresses import WILDCARDS
 
 SERVICE_ID_CHARS_MAX = NAME_CHARS_MAX - 64
 """Length of a service's ID. The IDs of its checks contain it, and must be valid IDs as well."""

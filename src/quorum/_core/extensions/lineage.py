@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from quorum._core.messages import ClusterId, Identity, Index, NodeId
 from quorum.errors import WrongCluster
-from quorumkit._cluster_ids import split_id
+from quorumkit._net.cluster_ids import split_id
 
 FIRST_INDEX_MAX = (1 << 60) - 1
 """The highest index at which a recovered log can begin; it must fit into a cluster ID."""

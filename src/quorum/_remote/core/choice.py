@@ -21,10 +21,10 @@ from quorum._log import log_event
 from quorum._remote.core.cluster import KnownCluster
 from quorum._remote.core.connection import REFUSED, Greeting
 from quorum.errors import ProtocolError, QuorumError, Unavailable
-from quorumkit._addresses import Address, format_address, parse_address
-from quorumkit._certificates import OTHER_SECRET
 from quorumkit._dialler.policy import IDLE_PAUSE_FACTOR, Dialler
-from quorumkit._outage import Outage
+from quorumkit._net.addresses import Address, format_address, parse_address
+from quorumkit._tasks.outage import Outage
+from quorumkit._tls.certificates import OTHER_SECRET
 
 CONNECT_SECONDS: Final = 3.0
 """The limit for one connection and its handshake. Other servers are tried meanwhile."""

@@ -53,9 +53,9 @@ from quorum.errors import (
     WrongCluster,
 )
 from quorum.net._tls import BaseTls
-from quorumkit._addresses import Address
 from quorumkit._dialler.policy import DialError
 from quorumkit._errors import reason_of
+from quorumkit._net.addresses import Address
 
 OUTPUT_BYTES_MAX: Final = 256 << 10
 """One step stops sending after this many bytes.

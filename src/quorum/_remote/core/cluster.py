@@ -12,8 +12,8 @@ from typing import TypeAlias
 
 from quorum._core.messages import ClusterId, Members
 from quorum.errors import ConfigError, WrongCluster
-from quorumkit._addresses import Address, address_list, parse_address
-from quorumkit._cluster_ids import split_id, succeeds
+from quorumkit._net.addresses import Address, address_list, parse_address
+from quorumkit._net.cluster_ids import split_id, succeeds
 
 Servers: TypeAlias = Iterable[str] | Callable[[], Iterable[str]]
 

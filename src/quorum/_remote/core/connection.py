@@ -20,11 +20,11 @@ from quorum.net._client_port import BODY_BYTES_MAX
 from quorum.net._connection import KEEPALIVE, RECEIVING
 from quorum.net._framing import MAGIC, PREFIX, FrameReader
 from quorum.net._tls import BaseTls, check_server_name
-from quorumkit._addresses import Address
 from quorumkit._behaviours import OLDEST_LIBRARY_VERSION
-from quorumkit._certificates import OTHER_SECRET, SECRET_HINT, uses_secret
-from quorumkit._streams import Encryption
-from quorumkit._versions import Versions
+from quorumkit._net.addresses import Address
+from quorumkit._net.streams import Encryption
+from quorumkit._net.versions import Versions
+from quorumkit._tls.certificates import OTHER_SECRET, SECRET_HINT, uses_secret
 
 if TYPE_CHECKING:
     from quorum._remote.core.requests import ClientRequest

@@ -17,7 +17,7 @@ from quorum.errors import ClusterRecovered, CommandFailed
 if TYPE_CHECKING:
     from quorum._objects.commands import CommandMethod
     from quorum._remote.core.session import SessionWindow
-    from quorumkit._addresses import Address
+    from quorumkit._net.addresses import Address
 
 R = TypeVar("R")
 

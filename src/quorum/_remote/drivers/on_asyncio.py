@@ -17,9 +17,9 @@ from quorum._remote.core.client import ClientCore
 from quorum._remote.core.connection import ClientConnection
 from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.base import ClientDriver
-from quorumkit._addresses import Address
 from quorumkit._dialler import DialError, on_asyncio
-from quorumkit._streams import READ_BYTES
+from quorumkit._net.addresses import Address
+from quorumkit._net.streams import READ_BYTES
 
 R = TypeVar("R")
 

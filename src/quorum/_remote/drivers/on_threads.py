@@ -23,10 +23,10 @@ from quorum._remote.core.connection import CHECK_SECONDS, ClientConnection
 from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.base import ClientDriver
 from quorum.errors import Indeterminate
-from quorumkit._addresses import Address
 from quorumkit._bridge.from_threads import seconds_left, timed_out
 from quorumkit._dialler import DialError, on_threads
-from quorumkit._streams import READ_BYTES
+from quorumkit._net.addresses import Address
+from quorumkit._net.streams import READ_BYTES
 from quorumkit._system import acquire, wait_for_sockets
 
 R = TypeVar("R")

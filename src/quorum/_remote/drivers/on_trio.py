@@ -14,12 +14,12 @@ from quorum._remote.core.client import ClientCore, closed
 from quorum._remote.core.connection import ClientConnection
 from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.base import ClientDriver
-from quorumkit._addresses import Address
 from quorumkit._dialler import DialError, on_trio
 from quorumkit._dialler.on_trio import OpenStream
-from quorumkit._nursery import shielded_tasks
-from quorumkit._streams import encrypt_for, raw_stream, receive_next, send_now
-from quorumkit._wakeup import Wakeup
+from quorumkit._net.addresses import Address
+from quorumkit._net.streams import encrypt_for, raw_stream, receive_next, send_now
+from quorumkit._tasks.nursery import shielded_tasks
+from quorumkit._tasks.wakeup import Wakeup
 
 R = TypeVar("R")
 

@@ -17,8 +17,8 @@ from catalog._node.local.difference import difference, stored_of
 from catalog._node.local.registrar import Registrar
 from catalog._node.local.registrations import LocalState
 from catalog._node.local.writer import NodeWriter
-from catalog._port.identity import ClusterIdentity
 from catalog._registry.services.part import Services
+from catalog._rpc.identity import ClusterIdentity
 from catalog.errors import Indeterminate, NoLeader
 from tests.catalog.stores import Store
 

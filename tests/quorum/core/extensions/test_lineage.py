@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorum._core.extensions.lineage import FIRST_INDEX_MAX, first_index_of, recovered_id
 from quorum._core.messages import ID_LENGTH_MAX
-from quorumkit._cluster_ids import succeeds
+from quorumkit._net.cluster_ids import succeeds
 
 ORIGINAL = "5d41402abc4b2a76"
 

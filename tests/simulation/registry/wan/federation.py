@@ -24,7 +24,7 @@ import rumor
 from catalog import AgentConfig, CatalogError
 from catalog._cluster.membership import Membership
 from catalog._wan.route import Wan
-from quorumkit._addresses import format_address
+from quorumkit._net.addresses import format_address
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 from catalog_agent.features.history.problems import LOOK_SECONDS, ProblemReports
-from quorumkit._certificates import CertificateExpiry
+from quorumkit._tls.certificates import CertificateExpiry
 
 
 def reporter(lost, directory=None):

@@ -1,0 +1,141 @@
+"""A replicated object on servers that form and repair their cluster by themselves.
+
+`quorum.serve` needs a fixed list of servers. Here they find each other by gossip, and the
+bootstrap and the autopilot are those of every registry (`catalog._cluster`). One port carries
+gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from logging import ERROR
+from random import Random
+from typing import Any, Final, TypeVar
+
+from attrs import define
+
+import quorum
+import rumor
+from catalog._callers import READ, Caller, Need
+from catalog._cluster.data_directory import open_data_directory
+from catalog._cluster.membership import open_membership
+from catalog._cluster.metadata import OBJECT
+from catalog._cluster.sockets import open_network
+from catalog._config.agent import AgentConfig
+from catalog._config.open_ports import check_protection
+from catalog._log import log_event
+from catalog._rpc.offers import CALLER_ADDRESS, AgentCall, Offers
+from catalog.errors import AgentFailed, ConfigError, NoLeader, PermissionDenied
+from quorumkit._net.cluster_ids import succeeds
+from quorumkit._system import require_trio
+from quorumkit._tasks.nursery import background_tasks
+
+S = TypeVar("S")
+T = TypeVar("T")
+
+PUBLIC: Final = frozenset({Need("operator", READ), Need("agent", READ)})
+"""Every client of a `Guarded` class has these permissions, to see the servers and their health."""
+
+
+@asynccontextmanager
+async def open_replica(
+    config: AgentConfig, state: S, *, discover: rumor.Discovery | None = None, **options: Any
+) -> AsyncIterator[quorum.Replica[S]]:
+    """Run a server with a replicated object for as long as the `async with` block.
+
+    The block begins when the server belongs to a cluster: once `config.bootstrap_expect` servers
+    have found each other, or an existing cluster has admitted it. Until then the log says what it
+    waits for. A new server becomes a voter by itself, and takes the place of a dead one.
+
+    Args:
+        config: the settings of a server (`server=True`), without access control or `bind_wan`.
+        state: a new object whose class marks its commands with `quorum.command`. If it is
+            `quorum.Guarded`, only its operators may manage the servers and the gossip keys.
+        discover: an async function that returns more addresses to join.
+        options: `check` and `timeout`; see `quorum.lowlevel.open_replica`.
+
+    Raises:
+        ConfigError: the settings ask for something that a replicated object does not have, or the
+            server would be open to other machines without a secret, TLS or `insecure`.
+        StartError: the port is in use, the directory belongs to another server, or no address in
+            `config.join` answers.
+        AgentFailed: an older server has the same name, or this one has the data from before a
+            recovery of its cluster; the block was cancelled.
+        quorum.QuorumError: the Raft server has failed; see `quorum.lowlevel.open_server`.
+
+    """
+    require_trio("catalog")
+    _check(config)
+    check_protection(config)
+    async with (
+        open_data_directory(config, OBJECT) as home,
+        open_network(config, config.trust()) as network,
+        open_membership(config, network, home, random=Random(), kind=OBJECT) as membership,
+        background_tasks() as nursery,
+    ):
+        await membership.join(discover)
+        guard = _OperatorGuard(is_guarded=isinstance(state, quorum.Guarded))
+        offers = Offers(guard.answer)
+        offers.add(*membership.offered)
+        nursery.start_soon(network.serve, offers.answer, offers)
+        async with membership.open_server(state, **options) as server, background_tasks() as tasks:
+
+            async def follow() -> None:
+                raise AgentFailed(await membership.follow(server))
+
+            guard.replica = server.replica
+            ours = server.replica.server.statistics().cluster_id
+            if succeeds(membership.agents.identity.id, ours):
+                await follow()  # the block must not begin with the data from before a recovery
+            tasks.start_soon(follow)
+            yield server.replica
+
+
+@define
+class _OperatorGuard:
+    """Applies a `Guarded` class's rule for operators to the methods that its server offers."""
+
+    is_guarded: bool
+    replica: quorum.Replica[Any] | None = None
+
+    async def answer(
+        self,
+        call: AgentCall,
+        needs: Callable[[], list[Need]],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
+        """Run a call if it is public, or if its token is an operator's."""
+        if self.is_guarded and not PUBLIC.issuperset(needs()):
+            if self.replica is None:
+                raise NoLeader("this server has not joined a cluster, so it cannot check tokens")
+            caller, host = quorum.caller_of(call.token), CALLER_ADDRESS.get()
+            if not await self.replica.read(_allows_operator, caller, host):
+                raise PermissionDenied(
+                    f"only operators may call {call.offer.name}: use a token that the class's "
+                    f"`_is_operator` accepts"
+                )
+        return await run(Caller(call.token))
+
+
+def _allows_operator(state: quorum.Guarded, caller: str, host: str) -> bool:
+    try:
+        return state._allows_operator(caller, host)  # noqa: SLF001 - hidden from clients
+    except PermissionDenied:
+        raise
+    except Exception as error:  # noqa: BLE001 - its text may quote the state, so it is not sent
+        text = "a caller may not act as an operator, because the class's check raised %(error)s"
+        log_event(ERROR, "guard_failed", text, error=f"{error!r:.200}")
+        return False
+
+
+def _check(config: AgentConfig) -> None:
+    if not config.server:
+        raise ConfigError(
+            "a replica is a server: set server=True. Other processes use it by quorum.connect"
+        )
+    if config.acl.enabled or config.bind_wan is not None:
+        raise ConfigError(
+            "a replicated object has neither access control nor other data centres: remove acl "
+            "and bind_wan, or build a registry with open_catalog"
+        )

@@ -1,0 +1,128 @@
+"""Frames on one stream, with limits in both directions.
+
+All have this layout, in big-endian order:
+
+    length u32 · kind u8 · unused u8 · number i64 · length of the label u16 · label · body
+
+Release 0.5 has the same layout, so each end can read why the other one refuses it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from struct import Struct
+from typing import Final, NamedTuple
+
+import trio
+
+from catalog.errors import ProtocolError
+from quorumkit._net.streams import Bytes, encrypt_for, raw_stream, receive_next, send_now
+
+HELLO, CALL, CANCEL, RESULT, FAILURE, PING, DIFFERENCE = range(7)
+"""The kinds of frames. A `DIFFERENCE` answers a lookup; see `catalog._rpc.differences`."""
+LENGTH_BYTES: Final = 4
+HEADER: Final = Struct(">BxqH")
+CHUNK_BYTES: Final = 65_536
+"""The size of a write."""
+UNSENT_BYTES_MAX: Final = 1 << 20
+"""`room` waits while more than this waits to be sent."""
+SEND_SECONDS_MAX: Final = 30.0
+"""A peer that does not accept `CHUNK_BYTES` in this time counts as gone."""
+FAULTS: Final = (
+    OSError,
+    ProtocolError,
+    trio.BrokenResourceError,
+    trio.ClosedResourceError,
+    trio.TooSlowError,
+)
+"""The errors of a connection. They end the connection, and never the agent."""
+
+
+class Frame(NamedTuple):
+    """One message. The caller numbers its calls from 1, and each answer has its call's number."""
+
+    kind: int
+    number: int = 0
+    label: str = ""
+    """The name of a method, or the code of an error."""
+    body: bytes = b""
+
+    def to_bytes(self) -> bytes:
+        """Return the frame with its length in front."""
+        label = self.label.encode()
+        header = HEADER.pack(self.kind, self.number, len(label)) + label
+        return (len(header) + len(self.body)).to_bytes(LENGTH_BYTES) + header + self.body
+
+
+def decode(data: bytes) -> Frame:
+    """Return the frame in `data`, which follows its length; raise `ProtocolError` if invalid."""
+    if len(data) < HEADER.size:
+        raise ProtocolError("a frame is shorter than its header")
+    kind, number, label_bytes = HEADER.unpack_from(data)
+    start = HEADER.size + label_bytes
+    if start > len(data):
+        raise ProtocolError("a frame is shorter than its label")
+    return Frame(kind, number, data[HEADER.size : start].decode(errors="replace"), data[start:])
+
+
+def frame_length(start: Bytes, limit: int) -> int:
+    """Return the length with which a frame begins; raise `ProtocolError` if it is too high."""
+    if (length := int.from_bytes(start[:LENGTH_BYTES])) > limit:
+        raise ProtocolError(f"a frame of {length} bytes; the limit is {limit}")
+    return length
+
+
+class FrameStream:
+    """Sends and receives frames; `write` must run in a task. All methods raise `FAULTS`."""
+
+    def __init__(self, stream: trio.abc.Stream, frame_bytes_max: int) -> None:
+        self.stream, self._frame_bytes_max = stream, frame_bytes_max
+        self._received, self._unsent = bytearray(), bytearray()
+        self._has_unsent, self._senders = trio.Event(), trio.lowlevel.ParkingLot()
+        self.heard_at = trio.current_time()
+        """The time at which the last bytes arrived."""
+
+    def put(self, frame: Frame) -> None:
+        """Send a frame as far as the kernel takes it, and queue the rest; call `room` before."""
+        prepare = encrypt_for if self._unsent else send_now
+        if rest := prepare(self.stream, frame.to_bytes()):
+            self._unsent += rest
+            self._has_unsent.set()
+
+    async def room(self) -> None:
+        """Wait until the queue is short enough. This is no checkpoint."""
+        while len(self._unsent) > UNSENT_BYTES_MAX:
+            await self._senders.park()
+
+    async def write(self) -> None:
+        """Send the queued frames, until cancelled."""
+        try:
+            while True:
+                await self._has_unsent.wait()
+                while chunk := self._unsent[:CHUNK_BYTES]:
+                    with trio.fail_after(SEND_SECONDS_MAX):
+                        await raw_stream(self.stream).send_all(chunk)
+                    del self._unsent[: len(chunk)]
+                self._has_unsent = trio.Event()
+                self._senders.unpark_all()
+        finally:
+            self._unsent.clear()
+            self._senders.unpark_all()
+
+    async def receive(self, on_part: Callable[[], None] = lambda: None) -> Frame | None:
+        """Return the next frame, or `None` at the end. Call `on_part` while a large one arrives."""
+        received = self._received
+        while True:
+            if len(received) >= LENGTH_BYTES:
+                end = LENGTH_BYTES + frame_length(received, self._frame_bytes_max)
+                if len(received) >= end:
+                    frame = decode(bytes(received[LENGTH_BYTES:end]))
+                    del received[:end]
+                    return frame
+                on_part()
+            if not (data := await receive_next(self.stream)):
+                if received:
+                    raise ProtocolError("the stream ended within a frame")
+                return None
+            received += data
+            self.heard_at = trio.current_time()

@@ -1,0 +1,91 @@
+"""Calls and their results as CBOR. The annotations of the method give the types."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cache
+from typing import Any, Final, get_type_hints
+
+import cbor2
+
+import quorum
+from catalog._registry.calls import Reply
+from catalog._registry.services.values import Instance, View
+from catalog._rpc.instances import decode_instances, encode_instances
+from catalog._rpc.offers import AgentCall, Offer, not_offered
+from catalog._unchecked import evolve_unchecked, validate
+from catalog.errors import ProtocolError
+from quorumkit._net.strict_cbor import options_for_values
+
+CALL_BYTES_MAX: Final = 2 << 20
+RESULT_BYTES_MAX: Final = 64 << 20
+FRAMING_BYTES: Final = 1024
+"""A frame may be so much larger than its call or its result."""
+
+
+def encode_call(call: AgentCall) -> bytes:
+    """Return the body of a call's frame; raise `ProtocolError` if it is too large."""
+    forms = _forms(call.offer.method)
+    arguments = {name: forms[name].plain(value) for name, value in call.arguments.items()}
+    return dumps([call.token, call.datacenter, arguments], CALL_BYTES_MAX)
+
+
+def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCall:
+    """Return a call with valid arguments, or raise `ProtocolError`."""
+    if (offer := offers.get(name)) is None:
+        raise not_offered(name)
+    forms = _forms(offer.method)
+    try:
+        token, datacenter, plain = cbor2.loads(body, **options_for_values(len(body)))
+        arguments = {key: forms[key].typed(value) for key, value in plain.items()}
+        validate(arguments)
+        return AgentCall(offer, offer.bind((), arguments), str(token), str(datacenter))
+    except Exception as error:
+        raise ProtocolError(f"the call of {name} is not valid: {error!r:.300}") from error
+
+
+def encode_result(offer: Offer, result: Any) -> bytes:
+    """Return the body of a result's frame; raise `ProtocolError` if it is too large."""
+    form = _forms(offer.method)["return"]
+    if not is_lookup(offer.method):
+        return dumps(form.plain(result), RESULT_BYTES_MAX)
+    parts = encode_instances(result.value.name, result.value.instances)
+    return dumps([form.plain(with_instances(result, ())), parts], RESULT_BYTES_MAX)
+
+
+def decode_result(offer: Offer, body: bytes) -> Any:
+    """Return a result, or raise `ProtocolError`."""
+    form = _forms(offer.method)["return"]
+    try:
+        plain = cbor2.loads(body, **options_for_values(len(body)))
+        if not is_lookup(offer.method):
+            return form.typed(plain)
+        reply, parts = form.typed(plain[0]), plain[1]
+        return with_instances(reply, decode_instances(reply.value.name, parts))
+    except Exception as error:
+        raise ProtocolError(f"the result of {offer.name} is not valid: {error!r:.300}") from error
+
+
+@cache
+def is_lookup(method: Callable[..., Any]) -> bool:
+    """Return whether an offered method returns the instances of a service."""
+    return bool(get_type_hints(method).get("return") == Reply[View])
+
+
+def with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
+    """Return the same reply with other instances."""
+    return evolve_unchecked(reply, value=evolve_unchecked(reply.value, instances=instances))
+
+
+@cache
+def _forms(method: Callable[..., Any]) -> dict[str, quorum.Form]:
+    hints, names = get_type_hints(method), method.__dict__["offer"].signature.parameters
+    return {name: quorum.Form(hints.get(name, Any)) for name in (*names, "return")}
+
+
+def dumps(plain: object, bytes_max: int) -> bytes:
+    """Return the body of a frame; raise `ProtocolError` if it is too large."""
+    data = cbor2.dumps(plain)
+    if len(data) > bytes_max:
+        raise ProtocolError(f"a message has {len(data)} bytes; the limit is {bytes_max}")
+    return data

@@ -1,0 +1,350 @@
+"""The caller's end: one connection to each agent, with many calls at once.
+
+There are three kinds of errors: nothing was sent (`Unreachable`), the call was sent and no answer
+came (`ConnectionLost`), or the agent answered with an error, which is raised here as it was there.
+A call has no timeout, because a method may wait. But an agent that answers no ping is given up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import count
+from logging import INFO
+from math import inf
+from random import Random
+from typing import Any, Final, ParamSpec, TypeVar
+
+import trio
+from attrs import Factory, define
+
+from catalog._log import log_event
+from catalog._registry.calls import Reply
+from catalog._rpc import codec
+from catalog._rpc.channel import (
+    CALL,
+    CANCEL,
+    DIFFERENCE,
+    FAILURE,
+    FAULTS,
+    HELLO,
+    PING,
+    Frame,
+    FrameStream,
+)
+from catalog._rpc.differences import ReceivedLookups
+from catalog._rpc.errors import ConnectionLost, Unreachable, error_of
+from catalog._rpc.handshake import CALLS, Handshake, Hello
+from catalog._rpc.identity import ClusterIdentity
+from catalog._rpc.offers import AgentCall, Method, call_of
+from catalog.errors import CatalogError, NoServers
+from quorumkit._dialler import DialError, Dialler, on_trio
+from quorumkit._dialler.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN
+from quorumkit._errors import first_error, reason_of
+from quorumkit._net.addresses import Address, format_address
+from quorumkit._system import close_in_children, keep_alive
+from quorumkit._tasks.backoff import pauses
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+DIAL_SECONDS_MAX: Final = 3.0
+"""The limit for connecting, including the handshake, but not the lookup of a name."""
+DIALLERS_MAX: Final = 1024
+"""Addresses for which the last good answer of the name service is kept."""
+IDLE_SECONDS_MAX: Final = 60.0
+"""An idle connection is closed after this time, which is well before the other end does that."""
+PING_SECONDS: Final = 2.0
+"""The time between two pings while an answer is pending, and the agent sends nothing."""
+PINGS_MAX: Final = 3
+"""A connection ends after so many pings without any data. A paused process sends none."""
+LATE_SECONDS: Final = 0.5
+"""If a caller gives up after a silence of this length, the next call gets a new connection."""
+NO_SERVER: Final = (
+    "no server is known to be alive, and this request needs one: check that the servers run, and "
+    "that this agent has joined them. If your cluster never has servers, set `serverless`"
+)
+
+
+@define(eq=False)
+class _Pending:
+    ended: trio.Event = Factory(trio.Event)
+    answer: Frame | Reply[Any] | None = None
+
+
+@define(eq=False)
+class _Attempt:
+    """An attempt to connect, which all callers share."""
+
+    has_ended: bool = False
+    error: Exception | None = None
+
+
+class Connection:
+    """One connection to an agent, after its handshake."""
+
+    def __init__(
+        self, stream: trio.abc.Stream, address: str, identity: ClusterIdentity, cluster_id: str
+    ) -> None:
+        self._channel = FrameStream(stream, codec.RESULT_BYTES_MAX + codec.FRAMING_BYTES)
+        self._address, self._identity, self._their_id = address, identity, cluster_id
+        self._numbers = count(1)
+        self._pending: dict[int, _Pending] = {}
+        self._lookups = ReceivedLookups()
+        self._is_retired = False
+        self.ended = trio.Event()
+
+    @property
+    def usable(self) -> bool:
+        """True if the next call can be sent by this connection."""
+        return not self._is_retired and self._identity.accepts(self._their_id)
+
+    @property
+    def heard_at(self) -> float:
+        """When the agent last sent anything; `inf` if no call waits for it."""
+        return self._channel.heard_at if self._pending else inf
+
+    async def call(self, name: str, body: bytes) -> bytes | Reply[Any]:
+        """Send an encoded call, and return its result: encoded, unless it came as a difference."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        await self._channel.room()
+        if self.ended.is_set():
+            raise Unreachable(f"the agent at {self._address} takes no requests")
+        number, pending, sent_at = next(self._numbers), _Pending(), trio.current_time()
+        self._pending[number] = pending
+        self._channel.put(Frame(CALL, number, name, body))
+        try:
+            await pending.ended.wait()
+        finally:
+            del self._pending[number]
+            if not pending.ended.is_set():
+                self._channel.put(Frame(CANCEL, number))
+                if self._channel.heard_at <= sent_at <= trio.current_time() - LATE_SECONDS:
+                    self._is_retired = True
+        if pending.answer is None:
+            lost = ConnectionLost(
+                f"contact with the agent at {self._address} was lost before it answered"
+            )
+            lost.heard_at = self._channel.heard_at
+            raise lost
+        if isinstance(pending.answer, Reply):
+            return pending.answer
+        if pending.answer.kind == FAILURE:
+            raise error_of(pending.answer)
+        return pending.answer.body
+
+    async def run(self) -> None:
+        """Carry calls and answers until the connection ends."""
+        try:
+            async with self._channel.stream, trio.open_nursery() as nursery:
+                nursery.start_soon(self._channel.write)
+                nursery.start_soon(self._watch, nursery.cancel_scope)
+                try:
+                    while frame := await self._channel.receive():
+                        self._take(frame)
+                finally:
+                    self._end()
+                nursery.cancel_scope.cancel()
+        except* FAULTS as group:
+            text, why = "connection to the agent at %(address)s: %(error)s", str(first_error(group))
+            log_event(INFO, "connection_lost", text, address=self._address, error=why)
+
+    def _end(self) -> None:
+        self._is_retired = True
+        self.ended.set()
+        for pending in self._pending.values():
+            pending.ended.set()
+
+    async def _watch(self, scope: trio.CancelScope) -> None:
+        """End the connection when it is of no more use, or when the agent hangs."""
+        channel, pings = self._channel, 0
+        while self._pending or (
+            self.usable and trio.current_time() - channel.heard_at < IDLE_SECONDS_MAX
+        ):
+            heard_at = channel.heard_at
+            await trio.sleep(PING_SECONDS)
+            pings = pings + 1 if self._pending and channel.heard_at == heard_at else 0
+            if pings > PINGS_MAX:
+                raise trio.TooSlowError("the agent does not respond")
+            if pings:
+                channel.put(Frame(PING))
+        self._is_retired = True
+        scope.cancel()
+
+    def _take(self, frame: Frame) -> None:
+        if frame.kind == HELLO:
+            self._their_id = Hello.from_frame(frame).cluster_id
+            self._identity.learn(self._their_id)
+            return
+        if self._their_id and self._their_id != self._identity.id:
+            self._identity.check(self._their_id)  # either may have moved on since the call
+            self._identity.follow(self._their_id)  # gossip may not have told of a recovery yet
+        answer = self._lookups.decode(frame.body) if frame.kind == DIFFERENCE else frame
+        if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
+            pending.answer = answer
+            pending.ended.set()
+
+
+class Connections:
+    """Connections to any number of agents. They are opened when needed, and end with the nursery.
+
+    `open_stream` replaces TCP, and `source` is the local address from which TCP connects.
+    """
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        handshake: Handshake,
+        *,
+        random: Random | None = None,
+        source: str | None = None,
+        open_stream: on_trio.OpenStream | None = None,
+    ) -> None:
+        self.identity = handshake.identity
+        """The cluster of this end. No call goes to an agent of another one."""
+        self._nursery, self._handshake, self._random = nursery, handshake, random or Random()
+        self._source, self._open_stream = source, open_stream
+        self._open: dict[Address, Connection] = {}
+        self._diallers: dict[Address, Dialler] = {}
+        self._attempts: dict[Address, _Attempt] = {}
+        self._racers = trio.lowlevel.ParkingLot()
+        """The tasks that wait for the end of any attempt."""
+
+    @property
+    def heard_at(self) -> float:
+        """When the most silent of the agents for which calls wait last sent anything."""
+        return min((one.heard_at for one in self._open.values()), default=inf)
+
+    async def call(
+        self, address: Address, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Call a method that the agent at an address offers, without a token."""
+        result: T = await self.send(address, call_of(method, args, kwargs))
+        return result
+
+    async def send(self, address: Address, call: AgentCall) -> Any:
+        """Send a call to one agent, and return its result."""
+        body = codec.encode_call(call)
+        connection = self._open[await self.reach([address])]
+        result = await connection.call(call.offer.name, body)
+        return result if isinstance(result, Reply) else codec.decode_result(call.offer, result)
+
+    async def send_to_any(
+        self, addresses: Callable[[], Iterable[Address]], call: AgentCall, hold: float
+    ) -> Any:
+        """Send a call to one of several agents. After a failure, keep trying for `hold` seconds."""
+        deadline, pause = inf, pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
+        while True:
+            try:
+                return await self.send(await self.reach(list(addresses())), call)
+            except (Unreachable, ConnectionLost) as error:
+                if isinstance(error, ConnectionLost) and not call.offer.repeatable:
+                    raise
+                deadline = min(deadline, trio.current_time() + hold)
+                if trio.current_time() >= deadline or self._nursery.cancel_scope.cancel_called:
+                    raise NoServers(error.reason) from error.__cause__
+            await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))
+
+    async def reach(self, addresses: Sequence[Address], *, in_order: bool = False) -> Address:
+        """Return the first of these agents that is connected, or else the first that answers.
+
+        Each has a head start over the next one; `in_order`: also over one that is connected. Raise
+        `Unreachable` if none answers.
+        """
+        if not in_order and (connected := next(filter(self._usable, addresses), None)):
+            return connected
+        attempts: list[_Attempt] = []
+        for address in addresses:
+            if self._usable(address):
+                return address
+            attempts.append(self._attempt(address))
+            with trio.move_on_after(ATTEMPT_DELAY if len(attempts) < len(addresses) else inf):
+                while not all(one.has_ended for one in attempts):
+                    await self._racers.park()
+                    if connected := next(filter(self._usable, addresses[: len(attempts)]), None):
+                        return connected
+        errors = [one.error for one in attempts if one.error is not None]
+        causes = [one.__cause__ for one in errors]  # an `OSError` says that a retry may help
+        cause = max(causes, key=lambda one: isinstance(one, OSError), default=None)
+        why = "the agent has closed the connection" if addresses else NO_SERVER
+        raise Unreachable("; ".join(map(reason_of, errors)) or why) from cause
+
+    async def wait_end(self, address: Address) -> None:
+        """Wait until the connection to this address has ended; return at once if there is none."""
+        if (connection := self._open.get(address)) is not None:
+            await connection.ended.wait()
+
+    async def open_stream(
+        self, address: Address, purpose: str, detail: str = "", *, relayed: bool = False
+    ) -> trio.abc.Stream:
+        """Return a stream for another protocol; raise `Unreachable`, or the agent's refusal.
+
+        `relayed` tells the agent that the stream will carry the bytes of a program.
+        """
+        stream, hello = await self._dial(address, purpose, detail, relayed=relayed)
+        self.identity.learn(hello.cluster_id)
+        return stream
+
+    def _usable(self, address: Address) -> Connection | None:
+        connection = self._open.get(address)
+        return connection if connection is not None and connection.usable else None
+
+    def _attempt(self, address: Address) -> _Attempt:
+        self._raise_if_closed()
+        if address not in self._attempts:
+            self._attempts[address] = _Attempt()
+            self._nursery.start_soon(self._run_connection, address)
+        return self._attempts[address]
+
+    async def _run_connection(self, address: Address) -> None:
+        try:
+            stream, hello = await self._dial(address, CALLS, "")
+        except CatalogError as error:
+            self._attempts[address].error = error
+            return
+        finally:
+            self._attempts.pop(address).has_ended = True
+            self._racers.unpark_all()
+        if not self._handshake.name:  # an agent also asks strangers, and must not take their ID
+            self.identity.learn(hello.cluster_id)
+        connection = Connection(stream, format_address(address), self.identity, hello.cluster_id)
+        self._open[address] = connection
+        await connection.run()
+        if self._open.get(address) is connection:
+            del self._open[address]
+
+    async def _dial(
+        self, address: Address, purpose: str, detail: str, *, relayed: bool = False
+    ) -> tuple[trio.abc.Stream, Hello]:
+        self._raise_if_closed()
+        if address not in self._diallers:
+            if len(self._diallers) >= DIALLERS_MAX:
+                del self._diallers[next(iter(self._diallers))]
+            self._diallers[address] = Dialler([address], seconds=DIAL_SECONDS_MAX, faults=FAULTS)
+        try:
+            stream, answer = await on_trio.dial(
+                self._diallers[address],
+                partial(self._introduce, purpose, detail, relayed=relayed),
+                self._nursery,
+                source=self._source,
+                open_stream=self._open_stream,
+            )
+        except DialError as error:
+            cause = error.errors[-1] if error.errors else error
+            raise Unreachable(f"no agent was reached at {error}") from cause
+        if isinstance(answer, Exception):
+            await trio.aclose_forcefully(stream)
+            raise answer
+        return stream, answer
+
+    async def _introduce(
+        self, purpose: str, detail: str, raw: trio.abc.Stream, address: Address, *, relayed: bool
+    ) -> tuple[trio.abc.Stream, Hello | Exception]:
+        if isinstance(raw, trio.SocketStream):
+            keep_alive(raw)
+            close_in_children(raw)  # its end tells the agent that an owner has died
+        return await self._handshake.introduce(purpose, detail, raw, address, relayed=relayed)
+
+    def _raise_if_closed(self) -> None:
+        if self._nursery.cancel_scope.cancel_called:
+            raise Unreachable("this agent or client is closed")

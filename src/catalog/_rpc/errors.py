@@ -1,0 +1,65 @@
+"""Errors between agents. A code selects the class at the other end, and a text is for people."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from catalog import errors
+from catalog._rpc.channel import FAILURE, Frame
+from quorum.errors import NotLeader, StateDiffers, Superseded
+from quorumkit._errors import reason_of
+
+
+class Unreachable(errors.NoServers):
+    """An agent was not reached: nothing was sent."""
+
+
+class ConnectionLost(errors.Indeterminate):
+    """A call was sent, and no answer came."""
+
+    heard_at = -inf
+    """When the agent last sent anything, on trio's clock."""
+
+
+CODES: Final[dict[str, type[Exception]]] = {
+    "no-leader": errors.NoLeader,
+    "no-servers": errors.NoServers,
+    "no-path": errors.NoPath,
+    "busy": errors.Overloaded,
+    "unavailable": errors.Unavailable,
+    "indeterminate": errors.Indeterminate,
+    "without-result": errors.AppliedWithoutResult,
+    "not-registered": errors.NotRegistered,
+    "no-token": errors.TokenNotFound,
+    "denied": errors.PermissionDenied,
+    "servers-needed": errors.ServersNeeded,
+    "access-disabled": errors.AccessDisabled,
+    "bad-request": errors.ProtocolError,
+    "bad-value": ValueError,
+    "failed": errors.CatalogError,
+}
+"""The most specific classes come first. A code never changes its meaning."""
+REFUSED: Final = "refused:"
+"""Begins the code of `Refused`; the code of the refusal follows."""
+
+
+def failure_of(number: int, error: Exception) -> Frame:
+    """Return the frame that reports an error; raise `LookupError` if it has no code."""
+    if isinstance(error, errors.Refused):
+        code, text = REFUSED + error.code, error.detail
+    elif isinstance(error, NotLeader | StateDiffers | Superseded):
+        code, text = "no-leader", error.reason
+    elif code := next((code for code, kind in CODES.items() if isinstance(error, kind)), ""):
+        text = reason_of(error)
+    else:
+        raise LookupError(f"{error!r} has no code")
+    return Frame(FAILURE, number, code, text.encode(errors="replace"))
+
+
+def error_of(failure: Frame) -> Exception:
+    """Return the error that a frame reports."""
+    text = failure.body.decode(errors="replace")
+    if failure.label.startswith(REFUSED):
+        return errors.CallRefused(text, failure.label.removeprefix(REFUSED))
+    return CODES.get(failure.label, errors.CatalogError)(text)

@@ -1,0 +1,65 @@
+"""The instances in the result of a lookup as CBOR, each converted only once.
+
+Programs ask for the same service again and again, and few of its instances change in between. An
+encoding is used only for the very object that it was made of, so nothing has to be invalidated.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Final, TypeAlias
+
+import cbor2
+
+import quorum
+from catalog._registry.services.values import Instance
+from quorumkit._net.strict_cbor import options_for_values
+
+SERVICES_MAX: Final = 256
+BYTES_MAX: Final = 4 << 20
+"""The limits for the services whose last instances one process keeps, and for their encodings."""
+
+Encoded: TypeAlias = tuple[tuple[Instance, ...], list[bytes]]
+"""Instances, and the encoding of each."""
+
+_last: Final[dict[str, Encoded]] = {}
+"""By the name of the service. An entry never changes, so that threads need no lock."""
+
+
+def encode_instances(
+    service: str, instances: tuple[Instance, ...], earlier: Encoded = ((), [])
+) -> list[bytes]:
+    """Return the encoding of each instance. Those in `earlier` are not encoded again either."""
+    before, parts = _last.get(service, ((), []))
+    if instances is not before:
+        known = dict(zip(map(id, (*before, *earlier[0])), (*parts, *earlier[1]), strict=True))
+        parts = [known.get(id(one)) or cbor2.dumps(_form().plain(one)) for one in instances]
+        _keep(service, instances, parts)
+    return parts
+
+
+def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
+    """Return the instances. Those that have not changed stay the same objects."""
+    instances, before = _last.get(service, ((), []))
+    if parts != before:
+        known = dict(zip(before, instances, strict=True))
+        instances = tuple([known.get(part) or _decode(part) for part in parts])
+        _keep(service, instances, parts)
+    return instances
+
+
+def _decode(part: bytes) -> Instance:
+    instance: Instance = _form().typed(cbor2.loads(part, **options_for_values(len(part))))
+    return instance
+
+
+def _keep(service: str, instances: tuple[Instance, ...], parts: list[bytes]) -> None:
+    _last[service] = instances, parts
+    size = sum(sum(map(len, each)) for _, each in _last.copy().values())
+    if len(_last) > SERVICES_MAX or size > BYTES_MAX:
+        _last.clear()
+
+
+@cache
+def _form() -> quorum.Form:
+    return quorum.Form(Instance)

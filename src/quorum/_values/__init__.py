@@ -1,0 +1,1 @@
+"""Serialization: typed values as CBOR and as columns, their schemas, and their translation."""

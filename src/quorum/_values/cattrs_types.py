@@ -1,0 +1,568 @@
+"""Converts typed values to and from CBOR with cattrs, for replicated objects.
+
+Dicts keep their order, since a machine may depend on it. Sets have none that two processes agree
+on, so they are written sorted by their elements' bytes: equal values have equal bytes. A field that
+a class does not know is refused, not skipped.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import InitVar
+from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
+from decimal import Context, Decimal
+from enum import Enum, EnumType
+from fractions import Fraction
+from functools import cache, lru_cache
+from heapq import merge
+from itertools import islice
+from pathlib import PurePath, PurePosixPath, PureWindowsPath
+from types import GenericAlias, NoneType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    NewType,
+    TypeVar,
+    get_args,
+    get_origin,
+)
+
+import cbor2
+from cattrs import StructureHandlerNotFoundError
+from cattrs.cols import (
+    iterable_unstructure_factory,
+    mapping_structure_factory,
+    mapping_unstructure_factory,
+)
+from cattrs.errors import CattrsError, ForbiddenExtraKeysError
+from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
+from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
+
+from quorum._values.custom_types import CUSTOM_TYPES
+from quorum._values.everyday_values import (
+    StoredDefaultDict,
+    deque_hooks,
+    dict_hooks,
+    untyped_hooks,
+)
+from quorum._values.hooks import Hooks
+from quorum._values.object_graph import field_names, forget_classes
+from quorum._values.pydantic_models import (
+    GIVEN,
+    field_type_hooks,
+    is_field_type,
+    is_model,
+    model_hooks,
+    without_given,
+)
+from quorum._values.records import (
+    as_key,
+    field_hint,
+    field_hints,
+    frozen_without_init,
+    has_overrides,
+    implied_hints,
+    meaning_of,
+    only_stores_fields,
+)
+from quorum._values.stored_records import record_maker
+from quorum._values.table_fields import tables_in
+from quorum._values.tuples import UntypedTuple
+from quorum._values.unions import NATIVE_TYPES, needs_hooks, union_hooks
+from quorumkit._behaviours import STORED_FOLDS
+from quorumkit._read_only import PLAIN_CLASSES, plain_class
+
+T = TypeVar("T")
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+_TIMESTAMP_YEARS: Final = range(1700, 2240)
+"""The years in which a float has room for the microseconds of a timestamp."""
+
+_FOLD: Final = "[]1"
+"""Ends the text of a time without a `ZoneInfo` in the hour that repeats when summer time ends."""
+
+_RUN_ITEMS: Final = 10_000
+"""How many elements of a set are sorted at once. That takes about one time slice of a thread."""
+
+_UNKNOWN_MEMBERS_MAX: Final = 1024
+"""How many objects for unknown members of enums are cached."""
+
+_AS_DECODED: Final = (str, int, bool, float, bytes)
+"""A decoded value of exactly such a type needs no conversion."""
+
+_accepts_unknown_members: ContextVar[bool] = ContextVar("accepts_unknown_members", default=False)
+
+
+@contextmanager
+def from_other_release() -> Iterator[None]:
+    """Within the block, accept the members that a newer release has added to an enum."""
+    token = _accepts_unknown_members.set(True)
+    try:
+        yield
+    finally:
+        _accepts_unknown_members.reset(token)
+
+
+class Converter(Cbor2Converter):
+    """Converts all supported types."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
+        )
+        configure_converter(self)
+        untyped = untyped_hooks(cache(self._hooks), self.unstructure)
+        self._register(_is_untyped, lambda _: untyped)
+        self.register_unstructure_hook_factory(_is_list, _plain_list)
+        self._register(_is_untyped_list, lambda _: _list_hooks(untyped))
+        self.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
+        self._register(_is_dict, self._dict_hooks)
+        self.register_structure_hook_factory(_is_set, self._set_hook)
+        self._register(_is_deque, self._deque_hooks)
+        self.register_unstructure_hook_func(
+            lambda kind: kind is tuple, lambda value: UntypedTuple(map(untyped.plain, value))
+        )
+        self.register_structure_hook_func(_is_untyped_tuple, lambda it, _: tuple(untyped.typed(it)))
+        self.register_unstructure_hook(datetime, _plain_datetime)
+        self.register_structure_hook(datetime, _typed_datetime)
+        for scalar in (int, float, str, bytes, Enum):
+            self.register_structure_hook(scalar, self._typed_scalar)
+        self.register_structure_hook(NoneType, _none)
+        self._register(lambda kind: _standard_hooks(kind) is not None, _standard_hooks)
+        self._register(is_field_type, lambda kind: field_type_hooks(kind, self._hooks))
+        self._register(is_model, lambda kind: model_hooks(kind, self._hooks))
+        self._register(_is_alias, self._alias_hooks)
+        self._register(_has_hidden_items, self._named_tuple_hooks)
+        self._register(needs_hooks, lambda kind: union_hooks(kind, self._hooks))
+        self.register_structure_hook_func(_is_literal, _choice)
+        for kind in PLAIN_CLASSES:
+            self.register_unstructure_hook(kind, lambda value: self.unstructure(value.copy()))
+        self.register_unstructure_hook_factory(_is_table, self.gen_unstructure_attrs_fromdict)
+        self.register_structure_hook_factory(_is_table, self.gen_structure_attrs_fromdict)
+
+    def hooks(self, kind: Any, advice: str) -> Hooks:
+        """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
+        try:
+            self._check_parts(kind, set())
+            return self._hooks(kind)
+        except StructureHandlerNotFoundError as error:
+            name = getattr(error.type_, "__name__", error.type_)
+            raise TypeError(f"{name} is not a supported type; {advice}") from None
+
+    def gen_unstructure_attrs_fromdict(self, cl: type[T]) -> Callable[[T], dict[str, Any]]:
+        """Write also the fields with `init=False`, because they are state too."""
+        return make_dict_unstructure_fn(
+            cl, self, _cattrs_include_init_false=True, **self._overrides(cl)
+        )
+
+    def gen_structure_attrs_fromdict(self, cl: type[T]) -> Callable[[Mapping[str, Any], Any], T]:
+        """Read what `gen_unstructure_attrs_fromdict` writes, and refuse unknown fields."""
+        origin = get_origin(cl) or cl
+        late = {name: self._field_hooks(cl, name) for name in frozen_without_init(origin)}
+        read = make_dict_structure_fn(
+            cl,
+            self,
+            _cattrs_forbid_extra_keys=True,
+            _cattrs_detailed_validation=False,
+            _cattrs_include_init_false=not late,
+            **self._overrides(cl),
+        )
+        if not (only_stores_fields(origin) or has_overrides(origin)):
+            return self._stored_record_hook(cl)  # `read` has shown that its types are supported
+
+        def read_record(plain: Mapping[str, Any], kind: Any) -> T:
+            return read(without_given(plain) if GIVEN in plain else plain, kind)
+
+        def read_frozen(plain: Mapping[str, Any], kind: Any) -> T:
+            record = read_record({name: plain[name] for name in plain if name not in late}, kind)
+            for name in filter(plain.__contains__, late):
+                object.__setattr__(record, name, late[name].typed(plain[name]))
+            return record
+
+        return read_frozen if late else read_record
+
+    def gen_structure_typeddict(self, cl: Any) -> Callable[[dict[Any, Any], Any], dict[Any, Any]]:
+        """Read a `TypedDict`, even if another release has written it as a pydantic model."""
+        read = super().gen_structure_typeddict(cl)
+        if GIVEN in field_hints(get_origin(cl) or cl):
+            return read
+        return lambda plain, kind: read(without_given(plain) if GIVEN in plain else plain, kind)
+
+    def _stored_record_hook(self, annotation: Any) -> Callable[[Mapping[str, Any], Any], Any]:
+        """Return the hook for a class that runs code of its own; see `stored_records`."""
+        kind = get_origin(annotation) or annotation
+        hooks = {name: self._field_hooks(annotation, name) for name in field_names(kind) or ()}
+        hints = {name: field_hint(annotation, name) for name in hooks}
+        scalars = {name: hint if hint in _AS_DECODED else None for name, hint in hints.items()}
+        make = record_maker(kind)
+
+        def read(plain: Mapping[str, Any], _: Any) -> Any:
+            if GIVEN in plain:
+                plain = without_given(plain)
+            if unknown := plain.keys() - hooks.keys():
+                raise ForbiddenExtraKeysError("", kind, unknown)
+            typed = {
+                name: value if type(value) is scalars[name] else hooks[name].typed(value)
+                for name, value in plain.items()
+            }
+            return make(typed)
+
+        return read
+
+    def _overrides(self, annotation: Any) -> dict[str, Any]:
+        """Tell cattrs which fields have types that it would misread."""
+
+        def with_hooks(hooks: Hooks) -> Any:
+            return override(struct_hook=lambda it, _: hooks.typed(it), unstruct_hook=hooks.plain)
+
+        kind = get_origin(annotation) or annotation
+        return {one: with_hooks(self._field_hooks(annotation, one)) for one in implied_hints(kind)}
+
+    def _field_hooks(self, annotation: Any, name: str) -> Hooks:
+        hooks = cache(lambda: self._hooks(field_hint(annotation, name)))  # it may refer to itself
+        return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
+
+    def _typed_scalar(self, value: Any, kind: Any) -> Any:
+        # For a bare `Final`, cattrs has chosen this hook by the type of the default.
+        if value.__class__ is kind or kind is Final:
+            return value
+        if isinstance(kind, EnumType):
+            return _choice(value, kind)
+        # An int stays one in a float field, as in Python.
+        return value if isinstance(value, int) and kind in (int, float) else kind(value)
+
+    def _hooks(self, kind: Any) -> Hooks:
+        read = self.get_structure_hook(kind)
+        return Hooks(self.get_unstructure_hook(kind), lambda plain: read(plain, kind))
+
+    def _check_parts(self, kind: Any, seen: set[Any]) -> None:
+        """Look up the hooks of all inner types now, so that an unsupported one fails early."""
+        origin, parts = get_origin(kind) or kind, list(get_args(kind))
+        if origin in (Annotated, Literal):
+            parts = parts[:1] if origin is Annotated else []
+        elif _is_alias(kind):
+            parts = [] if kind in seen else [meaning_of(kind)]
+            seen.add(kind)
+        elif isinstance(origin, type) and field_names(origin) and origin not in seen:
+            seen.add(origin)
+            hints = field_hints(origin)
+            _check_init_vars(origin, hints)
+            parts += hints.values()
+            for name in implied_hints(origin):
+                self._hooks(field_hint(kind, name))
+        for part in parts:
+            self._check_parts(part, seen)
+            is_late = is_model(kind) or _is_alias(kind) or _lacks_arguments(part)
+            if is_late or (needs_hooks(kind) and part is not NoneType):
+                self._hooks(part)
+
+    def _alias_hooks(self, kind: Any) -> Hooks:
+        hooks = cache(lambda: self._hooks(meaning_of(kind)))  # it may refer to itself
+        return Hooks(lambda value: hooks().plain(value), lambda plain: hooks().typed(plain))
+
+    def _dict_hooks(self, kind: Any) -> Hooks:
+        key, value = get_args(kind) or (Any, Any)
+        ordinary: Any = GenericAlias(dict, (key, value))
+        write: Any = _plain_dict if _has_unhashable_keys(ordinary) else mapping_unstructure_factory
+        read = mapping_structure_factory(ordinary, self, detailed_validation=False)
+        items = Hooks(write(ordinary, self), lambda plain: read(plain, ordinary))
+        if _is_untyped(key) and _is_untyped(value):  # cattrs would not look at the values
+            typed = self._hooks(Any).typed
+            items = items._replace(typed=lambda it: {k: typed(v) for k, v in it.items()})
+        is_implied = get_origin(kind) is defaultdict and not _is_untyped(value)
+        return dict_hooks(items, cache(lambda: self._hooks(value)), value if is_implied else None)
+
+    def _set_hook(self, kind: Any) -> Callable[[Any, Any], Any]:
+        items = self._hooks(GenericAlias(list, get_args(kind) or (Any,)))
+        return lambda plain, _: as_set(get_origin(kind) or kind, items.typed(plain))
+
+    def _deque_hooks(self, kind: Any) -> Hooks:
+        return deque_hooks(self._hooks(GenericAlias(list, get_args(kind) or (Any,))))
+
+    def _named_tuple_hooks(self, kind: Any) -> Hooks:
+        items = GenericAlias(tuple, tuple(map(field_hints(kind).get, kind._fields)))
+        hooks = cache(lambda: self._hooks(items))  # it may refer to itself
+        return Hooks(lambda value: hooks().plain(value), lambda plain: kind(*hooks().typed(plain)))
+
+    def _register(self, applies: Callable[[Any], bool], make: Callable[[Any], Hooks]) -> None:
+        def make_structure(kind: Any) -> Callable[[Any, Any], Any]:
+            typed = make(kind).typed
+            return lambda plain, _: typed(plain)
+
+        self.register_unstructure_hook_factory(applies, lambda kind: make(kind).plain)
+        self.register_structure_hook_factory(applies, make_structure)
+
+    def _register_custom(self, kind: type) -> None:
+        stored_as, unstructure, structure = CUSTOM_TYPES[kind]
+        self.register_unstructure_hook(
+            kind, lambda value: self.unstructure(unstructure(value), stored_as)
+        )
+        self.register_structure_hook(
+            kind, lambda plain, _: structure(self.structure(plain, stored_as))
+        )
+
+
+_CHOICES: Final = Cbor2Converter()
+
+
+def add_custom_type(kind: type) -> None:
+    """Register the hooks of a class in `CUSTOM_TYPES`."""
+    forget_classes()
+    CONVERTER._register_custom(kind)  # noqa: SLF001 - of this module
+
+
+def _check_init_vars(kind: type, hints: Mapping[str, Any]) -> None:
+    for name, hint in hints.items():
+        if isinstance(hint, InitVar) and not hasattr(kind, name):
+            raise TypeError(
+                f"{kind.__name__} cannot be made from its fields: give its InitVar `{name}` a "
+                f"default, or make it a field"
+            )
+
+
+def _is_alias(kind: Any) -> bool:
+    return meaning_of(kind) is not kind
+
+
+def _has_hidden_items(kind: Any) -> bool:
+    """Return True for a `NamedTuple` whose annotations cattrs misses: texts, or inherited ones."""
+    if not (isinstance(kind, type) and issubclass(kind, tuple) and hasattr(kind, "_fields")):
+        return False
+    is_postponed = ForwardRef in map(type, getattr(kind, "__annotations__", {}).values())
+    is_inherited = "_fields" not in vars(kind)
+    return (is_postponed or is_inherited) and field_hints(kind).keys() >= set(kind._fields)
+
+
+def _lacks_arguments(kind: Any) -> bool:
+    """Return True for a generic record that is named without its type arguments."""
+    is_generic = isinstance(kind, type) and bool(getattr(kind, "__parameters__", ()))
+    return is_generic and bool(field_names(kind))
+
+
+def _choice(plain: Any, kind: Any) -> Any:
+    """Return a member of an enum or a `Literal`; see `from_other_release` for unknown ones."""
+    if type(plain) in (str, int) and isinstance(kind, EnumType) and plain in _members(kind):
+        return _members(kind)[plain]
+    if isinstance(plain, list) and isinstance(kind, EnumType):  # a tuple is decoded as a list
+        members: Any = kind
+        for member in members:
+            if cbor2.dumps(CONVERTER.unstructure(member)) == cbor2.dumps(plain):
+                return member
+    try:
+        return _CHOICES.structure(plain, kind)
+    except (ValueError, KeyError, CattrsError) as error:
+        if not _accepts_unknown_members.get():
+            raise ValueError(f"{plain!r:.100} is no member of {kind}") from error
+    return _unknown_member(kind, plain) if isinstance(kind, EnumType) else plain
+
+
+@cache
+def _members(kind: Any) -> dict[str | int, Any]:
+    """Return the members of an enum whose values are texts or numbers, by these values."""
+    return {one.value: one for one in kind if type(one.value) in (str, int)}
+
+
+@lru_cache(_UNKNOWN_MEMBERS_MAX)
+def _unknown_member(kind: Any, value: Any) -> Any:
+    """Return a stand-in for an unknown member of an enum; the same object for the same value."""
+    base: Any = next((each for each in (str, int, float, bytes) if issubclass(kind, each)), None)
+    member = object.__new__(kind) if base is None else base.__new__(kind, value)
+    member._name_, member._value_ = str(value), value
+    return member
+
+
+def _sorted(items: Iterable[Any]) -> list[Any]:
+    """Sort a large set in runs, because no other thread runs during one call of `sorted`."""
+    rest = iter(items)
+    runs = [sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps)]
+    while len(runs[-1]) == _RUN_ITEMS:
+        runs.append(sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps))
+    return runs[0] if len(runs) == 1 else list(merge(*runs, key=cbor2.dumps))
+
+
+def _plain_list(kind: Any, converter: Any) -> Callable[[Any], Any]:
+    """Sort a set that a command has stored in place of a list, or else the digests would differ."""
+    items = iterable_unstructure_factory(kind, converter, list)
+    return lambda value: _sorted(items(value)) if plain_class(value) is set else items(value)
+
+
+def _has_unhashable_keys(kind: Any) -> bool:
+    """Return whether this is a dict whose keys are converted to dicts or lists, or contain some."""
+
+    def is_unhashable(key: Any) -> bool:
+        origin = get_origin(key) or key
+        if isinstance(key, NewType):
+            return is_unhashable(meaning_of(key))
+        has_parts = isinstance(origin, type) and (
+            field_names(origin) is not None or origin in CUSTOM_TYPES or hasattr(origin, "_fields")
+        )
+        if has_parts or origin is frozenset or ... in get_args(key) or _is_alias(key):
+            return True
+        return needs_hooks(key) or any(map(is_unhashable, get_args(key)))
+
+    return get_origin(kind) in (dict, Mapping) and any(map(is_unhashable, get_args(kind)[:1]))
+
+
+def _plain_dict(kind: Any, converter: Any) -> Callable[[Mapping[Any, Any]], dict[Any, Any]]:
+    (key, item), plain = get_args(kind), converter.unstructure
+    return lambda value: {as_key(plain(k, key)): plain(v, item) for k, v in value.items()}
+
+
+def _plain_datetime(moment: datetime) -> float | str:
+    """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name.
+
+    The key of a `ZoneInfo` stands in brackets, as in RFC 9557, and is followed by the `fold`.
+    Without such a zone, the brackets are empty, and are written only if the `fold` is 1.
+    """
+    if key := _zone_key(moment):
+        return f"{moment.isoformat()} [{key}]{moment.fold}"
+    if moment.fold and STORED_FOLDS.is_active():
+        return f"{moment.isoformat()} {moment.tzname() or ''}{_FOLD}"
+    if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
+        return moment.timestamp()
+    return f"{moment.isoformat()} {moment.tzname() or ''}"
+
+
+def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
+    if not isinstance(plain, str):
+        return _EPOCH + timedelta(seconds=plain)  # on Windows `fromtimestamp` fails before 1970
+    text, _, name = plain.partition(" ")
+    moment = datetime.fromisoformat(text)
+    if zone := re.fullmatch(r"\[(.+)]([01])", name):
+        return moment.replace(tzinfo=_zone(zone[1]), fold=int(zone[2]))
+    if name.endswith(_FOLD) and STORED_FOLDS.is_active():
+        moment, name = moment.replace(fold=1), name.removesuffix(_FOLD)
+    offset = moment.utcoffset()
+    if offset is None or (not offset and name == "UTC"):
+        return moment
+    return moment.replace(tzinfo=timezone(offset, name))
+
+
+def _zone_key(value: datetime | time) -> str | None:
+    """Return the name of the time's `ZoneInfo`, if it has one."""
+    return getattr(value.tzinfo, "key", None)
+
+
+def _zone(key: str) -> tzinfo:
+    from zoneinfo import ZoneInfo  # noqa: PLC0415 - it is slow to load, and most programs need none
+
+    return ZoneInfo(key)
+
+
+def _plain_time(value: time) -> tuple[Any, ...]:
+    zone = (key,) if (key := _zone_key(value)) else ()
+    return value.isoformat(), value.fold, *zone
+
+
+def _typed_time(plain: Any) -> time:
+    text, fold, *zone = plain
+    value = time.fromisoformat(text).replace(fold=fold)
+    return value.replace(tzinfo=_zone(*zone)) if zone else value
+
+
+def _none(value: Any, _kind: Any) -> None:
+    if value is not None:
+        raise TypeError(f"expected None, not {value!r:.100}")
+
+
+def _is_table(kind: Any) -> bool:
+    """Return True for a `Table` or a `KeptTable`: a mapping that is stored by its fields."""
+    origin = get_origin(kind) or kind
+    is_mapping = isinstance(origin, type) and issubclass(origin, Mapping)
+    return is_mapping and field_names(origin) is not None and bool(tables_in(origin))
+
+
+def _is_literal(kind: Any) -> bool:
+    return get_origin(kind) is Literal
+
+
+def _is_untyped(kind: Any) -> bool:
+    return kind is Any or kind is object or isinstance(kind, TypeVar)
+
+
+def _is_untyped_list(kind: Any) -> bool:
+    return (get_origin(kind) or kind) is list and all(map(_is_untyped, get_args(kind)))
+
+
+def _is_untyped_tuple(kind: Any) -> bool:
+    return kind is tuple or kind == tuple[Any, ...]
+
+
+def _list_hooks(item: Hooks) -> Hooks:
+    return Hooks(lambda value: list(map(item.plain, value)), lambda it: list(map(item.typed, it)))
+
+
+def _is_list(kind: Any) -> bool:
+    return get_origin(kind) is list
+
+
+def _is_dict(kind: Any) -> bool:
+    return (get_origin(kind) or kind) in (dict, defaultdict, StoredDefaultDict)
+
+
+def _is_set(kind: Any) -> bool:
+    return (get_origin(kind) or kind) in (set, frozenset)
+
+
+def as_set(kind: Any, items: list[Any]) -> Any:
+    """Return a set of these items. An older release may have stored them as a list."""
+    made = kind(items)
+    if len(made) < len(items):
+        raise ValueError(f"a set would lose the repeated items of {items!r:.100}")
+    return made
+
+
+def _is_deque(kind: Any) -> bool:
+    return (get_origin(kind) or kind) is deque
+
+
+def _plain_decimal(value: Any) -> Any:
+    """Write as text the values that CBOR's decimal fractions lack: -0, infinity and NaN."""
+    is_special = isinstance(value, Decimal) and not (
+        value.is_finite() and (value or not value.is_signed())
+    )
+    return (Context(capitals=1).to_sci_string(value),) if is_special else value
+
+
+def _typed_decimal(plain: Any) -> Decimal | int:
+    if isinstance(plain, Decimal | int):  # `sum([])` stays an int, as in a float field
+        return plain
+    return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(str(plain))
+
+
+def _native(kind: Any) -> Hooks:
+    return Hooks(lambda value: value, lambda plain: plain if type(plain) is kind else kind(plain))
+
+
+# They are written as tuples, so that a union can tell them from numbers and text.
+STANDARD_TYPES: Final[dict[type, Hooks]] = {
+    Decimal: Hooks(_plain_decimal, _typed_decimal),
+    timedelta: Hooks(
+        lambda value: (value.days, value.seconds, value.microseconds),
+        lambda plain: timedelta(*plain),
+    ),
+    time: Hooks(_plain_time, _typed_time),
+    complex: Hooks(lambda value: (value.real, value.imag), lambda plain: complex(*plain)),
+    Fraction: Hooks(lambda value: value.as_integer_ratio(), lambda plain: Fraction(*plain)),
+    re.Pattern: Hooks(lambda it: (it.pattern, int(it.flags)), lambda plain: re.compile(*plain)),
+    **{kind: Hooks(str, kind) for kind in (PurePath, PurePosixPath, PureWindowsPath)},
+    bytearray: Hooks(bytes, bytearray),
+    **{kind: _native(kind) for kind in NATIVE_TYPES},
+}
+
+
+def _standard_hooks(kind: Any) -> Any:
+    return STANDARD_TYPES.get(get_origin(kind) or kind)
+
+
+CONVERTER: Final = Converter()
+"""The converter of replicated objects."""

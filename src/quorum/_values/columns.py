@@ -1,0 +1,185 @@
+"""The table of types, which gives each annotation its layout.
+
+A layout says how values are stored, and when their classes prove that they come back unchanged
+(`quorum._values.layouts`). Arguments and results ask for that proof. Snapshots, digests and large
+answers are also packed into columns (`quorum._values.column_format`).
+
+A type that is missing here still works. Its values are decoded again and compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum, EnumType
+from functools import cache, partial
+from ipaddress import IPv4Address
+from types import MappingProxyType, NoneType
+from typing import Any, Final, Literal, TypeVar, get_args, get_origin
+from uuid import UUID
+
+from attrs import evolve
+
+from quorum._machine.local_errors import raise_if_local
+from quorum._values import layouts
+from quorum._values.column_format import Column
+from quorum._values.conversion import Form
+from quorum._values.custom_types import CUSTOM_TYPES
+from quorum._values.hooks import Hooks
+from quorum._values.layouts import Layout
+from quorum._values.object_graph import DEPTH_MAX, SCALARS, field_names
+from quorum._values.pydantic_models import is_model, is_simple_model
+from quorum._values.records import (
+    field_hints,
+    filled,
+    has_overrides,
+    is_frozen,
+    only_checks_fields,
+    only_stores_fields,
+)
+from quorum._values.shared_objects import has_identity
+from quorum._values.stored_records import column_maker, is_read_only_mapping
+from quorum._values.table_fields import is_table_type
+from quorum._values.unions import members_of
+
+LEVELS_MAX: Final = 10
+"""Values that are nested more deeply are stored as rows. This also limits recursive types."""
+
+ATOMS: Final[dict[type, type[layouts.Atoms]]] = {
+    NoneType: layouts.Scalars,
+    bool: layouts.Scalars,
+    int: layouts.Scalars,
+    bytes: layouts.Scalars,
+    str: layouts.Texts,
+    float: layouts.Floats,
+    Decimal: layouts.Decimals,
+    datetime: layouts.Times,
+    date: layouts.Atoms,
+    timedelta: layouts.Atoms,
+    UUID: layouts.Atoms,
+    IPv4Address: layouts.Atoms,
+}
+"""The layouts of the classes without parts. `Columns._choose` has those of all other types."""
+
+_UNTYPED: Final = (*SCALARS, list[Any], dict[str, Any])
+"""The types that are proven where the annotation is `Any`."""
+
+
+class Columns:
+    """Proves the values of one type, and converts them to and from columns."""
+
+    def __init__(
+        self, kind: Any, form_of: Callable[[Any], Form | Hooks] = Form, *, for_rows: bool = False
+    ) -> None:
+        """`form_of` returns the conversions of the rows of a type.
+
+        With `for_rows`, a proof trusts a frozen dataclass or attrs class to have only its fields.
+        Looking at its `__dict__` would make Python create one, at 64 bytes for each stored row.
+        """
+        self._form_of, self._for_rows = cache(form_of), for_rows
+        self._layout_of = cache(self._new_layout)
+        self._layout = self._new_layout(kind, 0)
+        self.proves = self._layout.proves
+        """See `Layout.proves`."""
+
+    def pack(self, value: Any, *, verify: bool = True) -> Column:
+        """Return the column of one value. With `verify`, raise unless it comes back unchanged."""
+        return self._layout.pack([value], verify=verify)
+
+    def unpack(self, column: Column) -> Any:
+        """Return the value of a decoded column; raise any error if that is invalid."""
+        return self._layout.unpack(column, 1)[0]
+
+    def _new_layout(self, kind: Any, level: int) -> Layout:
+        form = self._form_of(kind)
+        rows = Layout(Hooks(form.plain, form.typed), DEPTH_MAX - level)
+        if level <= LEVELS_MAX and (get_origin(kind) or kind) not in CUSTOM_TYPES:
+            with suppress(TypeError):  # a field has a type that only its class can convert
+                return self._choose(kind, rows, lambda part: self._layout_of(part, level + 1))
+        return rows
+
+    def _choose(self, kind: Any, rows: Layout, part: Callable[[Any], Layout]) -> Layout:
+        """Return the layout of a type. `part` returns that of a type inside it."""
+        origin, members = get_origin(kind) or kind, members_of(kind)
+        if members != (kind,):
+            return _union(members, rows, part)
+        if kind in (Any, object) or isinstance(kind, TypeVar):
+            return _union(_UNTYPED, rows, part)
+        if origin in ATOMS:
+            return ATOMS[origin](rows.form, rows.depth_max, origin)
+        if origin is Literal or isinstance(kind, EnumType):
+            return _choices(get_args(kind) or list(kind), rows)
+        if _is_record(origin):
+            return self._records(kind, rows, part)
+        return _container(origin, get_args(kind), rows, part)
+
+    def _records(self, annotation: Any, rows: Layout, part: Callable[[Any], Layout]) -> Layout:
+        kind = get_origin(annotation) or annotation
+        held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
+        hints = field_hints(kind)
+        fields = {one: part(filled(hints.get(one, Any), held)) for one in field_names(kind) or ()}
+        common = rows.form, rows.depth_max, kind, fields, has_identity(kind)
+        if is_model(kind):
+            return layouts.Models(*common, is_simple=True, may_have_extras=True)
+        may_have_extras = bool(kind.__dictoffset__) and not (self._for_rows and is_frozen(kind))
+        for name, layout in fields.items():
+            if isinstance(layout, layouts.Dicts) and is_read_only_mapping(kind, name):
+                fields[name] = evolve(layout, kind=MappingProxyType)
+        is_simple = only_stores_fields(kind) or only_checks_fields(kind) or is_table_type(kind)
+        return layouts.Records(*common, is_simple, may_have_extras, column_maker(kind))
+
+
+def _union(members: Sequence[Any], rows: Layout, part: Callable[[Any], Layout]) -> Layout:
+    others = [one for one in members if one is not NoneType]
+    if len(members) == 1:  # an alias or a `NewType`
+        return part(members[0])
+    if len(others) == 1:
+        return layouts.Optionals(rows.form, rows.depth_max, part(others[0]))
+    classes = [get_origin(one) or one for one in members]
+    by_class = {
+        kind: cache(partial(part, member))
+        for kind, member in zip(classes, members, strict=True)
+        if classes.count(kind) == 1
+    }
+    return layouts.Unions(rows.form, rows.depth_max, by_class)
+
+
+def _choices(members: Sequence[Any], rows: Layout) -> Layout:
+    """Return the layout for members of one class that are stored as texts or numbers."""
+    values = [one.value if isinstance(one, Enum) else one for one in members]
+    if len(set(map(type, members))) != 1 or not {str, int}.issuperset(map(type, values)):
+        return rows
+    try:
+        rows.pack(list(members), verify=True)
+    except Exception as error:  # noqa: BLE001 - the enum's own code may raise anything
+        raise_if_local(error)
+        return rows
+    return layouts.Choices(rows.form, rows.depth_max, type(members[0]), frozenset(members))
+
+
+def _container(
+    origin: Any, arguments: Sequence[Any], rows: Layout, part: Callable[[Any], Layout]
+) -> Layout:
+    common = rows.form, rows.depth_max
+    if not arguments:
+        return rows
+    if origin is list or (origin is tuple and arguments[-1] is ...):
+        return layouts.Lists(*common, origin, part(arguments[0]))
+    if origin is tuple:
+        return layouts.Tuples(*common, list(map(part, arguments)))
+    if origin in (set, frozenset):
+        return layouts.Sets(*common, origin, part(arguments[0]))
+    if origin in (dict, Mapping):
+        return layouts.Dicts(*common, dict, *map(part, arguments))
+    return rows
+
+
+def _is_record(kind: Any) -> bool:
+    """Return whether a class is fully described by its fields."""
+    if not (isinstance(kind, type) and field_names(kind)):
+        return False
+    if is_model(kind):
+        return is_simple_model(kind)
+    return not has_overrides(kind)

@@ -1,0 +1,506 @@
+"""The stored form of each kind of value, with a check by types that decoding would restore it.
+
+`quorum._values.columns` has the table that chooses a layout for each annotation. A layout never
+refuses a value because of its class. If the classes prove nothing, the value is converted by its
+`Form`, decoded again and compared, which takes several times as long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from decimal import Decimal
+from itertools import chain, filterfalse, repeat
+from operator import attrgetter, is_, itemgetter
+from types import MappingProxyType, NoneType
+from typing import Any, Final, TypeAlias
+
+import cbor2
+from attrs import field, frozen
+
+from quorum._values.column_format import (
+    Column,
+    decimal_column,
+    read_containers,
+    read_optional,
+    read_plain,
+    repeated_column,
+    scalar_column,
+    split_optional,
+)
+from quorum._values.everyday_values import is_mismatch, label_of
+from quorum._values.hooks import Hooks
+from quorum._values.interruptible import Interruptible, dumps
+from quorum._values.object_graph import SCALARS, are_only_parts, blocks, differ
+from quorum._values.pydantic_models import GIVEN, model_maker, required_fields, writes_given
+from quorum._values.stored_records import record_maker
+from quorumkit._read_only import PLAIN_CLASSES, plain_class
+
+Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
+"""Makes records from the values of their fields, with one list for each field."""
+
+_TIMESTAMP_MAX: Final = 2.0**32
+"""All systems convert the timestamps from 0 up to this one, with their microseconds."""
+
+
+@frozen
+class Layout:
+    """Stores values as rows, and proves nothing. Subclasses fall back to this."""
+
+    form: Hooks
+    depth_max: int
+    """The levels of nesting that a value may have."""
+
+    def proves(self, _value: Any, _seen: list[int], /) -> bool:
+        """Return True if the classes in one value prove that its row comes back unchanged.
+
+        The list gets the ID of each part that can change, to show which of them occur twice.
+        """
+        return False
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        """The classes whose values are all proven, apart from strings that are not ASCII."""
+        return frozenset()
+
+    def fits(self, _values: list[Any], /) -> bool:
+        """Return whether a block of values can have this layout's own kind of column."""
+        return False
+
+    def pack(self, values: list[Any], *, verify: bool) -> Column:
+        """Return the column of a block. With `verify`, raise unless it comes back unchanged."""
+        if self.fits(values):
+            is_proven = verify and self._has_only_parts(values)
+            column = self._split(values, verify=is_proven)
+        else:
+            is_proven = verify and all(map(self.proves, values, repeat([])))
+            column = self._rows(values)
+        if verify and not is_proven:
+            copies = self.unpack(cbor2.load(Interruptible(dumps(column))), len(values))
+            if differ(values, copies, self.depth_max):
+                raise ValueError("a value would not come back unchanged")
+        return column
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        """Return the values of any kind of column."""
+        return list(map(self.form.typed, read_plain(column, size)))
+
+    def _split(self, values: list[Any], *, verify: bool) -> Column:  # noqa: ARG002 - a default
+        """Return the column of values that fit. With `verify`, their parts are verified."""
+        return self._rows(values)
+
+    def _rows(self, values: list[Any]) -> Column:
+        return ["rows", list(map(self.form.plain, values))]
+
+    def _has_only_parts(self, _values: list[Any], /) -> bool:
+        """Return whether values that fit come back unchanged if their parts do."""
+        return True
+
+
+def _are_all(kind: type, values: list[Any]) -> bool:
+    return set(map(type, values)) == {kind}
+
+
+def _are_containers(kind: type, values: list[Any]) -> bool:
+    return {PLAIN_CLASSES.get(one, one) for one in set(map(type, values))} == {kind}
+
+
+# Values without parts.
+
+
+@frozen
+class Atoms(Layout):
+    """A class whose values all come back unchanged."""
+
+    kind: type
+
+    def proves(self, value: Any, _seen: list[int]) -> bool:
+        return type(value) is self.kind
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        return frozenset({self.kind}) & SCALARS
+
+
+@frozen
+class Scalars(Atoms):
+    """Such a class that needs no conversion."""
+
+    def fits(self, values: list[Any]) -> bool:
+        return _are_all(self.kind, values)
+
+    def _split(self, values: list[Any], **_: bool) -> Column:
+        return scalar_column(values)
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        values = read_plain(column, size)
+        return values if self.fits(values) else list(map(self.form.typed, values))
+
+
+@frozen
+class Texts(Scalars):
+    """CBOR refuses surrogates. They are not proven, so that the error names their place."""
+
+    def proves(self, value: Any, _seen: list[int]) -> bool:
+        if type(value) is not str:
+            return False
+        return value.isascii() or value.encode(errors="ignore").decode() == value
+
+
+@frozen
+class Floats(Scalars):
+    """They are never stored as "repeated", because -0.0 and 0.0 are equal, and would be merged."""
+
+    def proves(self, value: Any, _seen: list[int]) -> bool:
+        return type(value) is float or type(value) is int
+
+    def _split(self, values: list[Any], **_: bool) -> Column:
+        return ["rows", values]
+
+
+@frozen
+class Decimals(Atoms):
+    """A block with -0, infinity or NaN has rows, because those have another converted form."""
+
+    def fits(self, values: list[Any]) -> bool:
+        return (
+            _are_all(Decimal, values)
+            and all(map(Decimal.is_finite, values))
+            and not any(map(Decimal.is_signed, filterfalse(None, values)))
+        )
+
+    def _split(self, values: list[Any], **_: bool) -> Column:
+        return decimal_column(values)
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        return read_plain(column, size) if column[0] == "decimals" else super().unpack(column, size)
+
+
+@frozen
+class Times(Atoms):
+    """Times are proven in UTC and without a zone. The rows of those in UTC are made in bulk."""
+
+    def proves(self, value: Any, _seen: list[int]) -> bool:
+        if type(value) is not datetime or value.fold:
+            return False
+        zone = value.tzinfo  # pydantic has a class of its own for UTC
+        return zone is UTC or zone is None or zone.utcoffset(None) == UTC.utcoffset(None)
+
+    def fits(self, values: list[Any]) -> bool:
+        return (
+            _are_all(datetime, values)
+            and all(map(is_, map(attrgetter("tzinfo"), values), repeat(UTC)))
+            and not any(map(attrgetter("fold"), values))
+            and _are_timestamps([min(values).timestamp(), max(values).timestamp()])
+        )
+
+    def _split(self, values: list[Any], **_: bool) -> Column:
+        return ["rows", list(map(datetime.timestamp, values))]
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if _are_timestamps(stamps := read_plain(column, size)):
+            return list(map(datetime.fromtimestamp, stamps, repeat(UTC)))
+        return super().unpack(column, size)
+
+
+def _are_timestamps(values: list[Any]) -> bool:
+    return _are_all(float, values) and min(values) >= 0 and max(values) < _TIMESTAMP_MAX
+
+
+@frozen
+class Choices(Layout):
+    """The members of an enum or a `Literal`. Each is converted once for a block."""
+
+    kind: type
+    members: frozenset[Any]
+    """Those that are of this class, and are known to come back unchanged."""
+
+    def proves(self, value: Any, _seen: list[int]) -> bool:
+        return type(value) is self.kind and value in self.members
+
+    def fits(self, values: list[Any]) -> bool:
+        return _are_all(self.kind, values) and self.members.issuperset(values)
+
+    def _split(self, values: list[Any], **_: bool) -> Column:
+        return repeated_column(values, self.form.plain)
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "repeated":
+            return super().unpack(column, size)
+        _, distinct, numbers = column
+        return read_plain(["repeated", list(map(self.form.typed, distinct)), numbers], size)
+
+
+# Unions.
+
+
+@frozen
+class Unions(Layout):
+    """Rows, of which each is proven by the member of exactly its class."""
+
+    members: Mapping[type, Callable[[], Layout]]
+    """The layouts are made at their first use, because most values need only one of them."""
+
+    def proves(self, value: Any, seen: list[int]) -> bool:
+        member = self.members.get(plain_class(value))
+        return member is not None and member().proves(value, seen)
+
+
+@frozen
+class Optionals(Layout):
+    """A union of None and one other type."""
+
+    inner: Layout
+
+    def proves(self, value: Any, seen: list[int]) -> bool:
+        return value is None or self.inner.proves(value, seen)
+
+    @property
+    def scalars(self) -> frozenset[type]:
+        return self.inner.scalars | {NoneType}
+
+    def fits(self, values: list[Any]) -> bool:
+        present = [one for one in values if one is not None]
+        return not present or self.inner.fits(present)
+
+    def _split(self, values: list[Any], *, verify: bool) -> Column:
+        flags, present = split_optional(values)
+        return ["optional", flags, self.inner.pack(present, verify=verify)]
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "optional" or len(column[1]) != size:
+            return super().unpack(column, size)
+        return read_optional(column, self.inner.unpack)
+
+
+# Containers.
+
+
+@frozen
+class Lists(Layout):
+    """Lists, or tuples of any length."""
+
+    kind: type[list[Any] | tuple[Any, ...]]
+    items: Layout
+
+    def proves(self, value: Any, seen: list[int]) -> bool:
+        if (kind := type(value)) is list:
+            seen.append(id(value))
+        if kind is not self.kind and plain_class(value) is not self.kind:
+            return False
+        return not value or all(map(self.items.proves, value, repeat(seen)))
+
+    def fits(self, values: list[Any]) -> bool:
+        return _are_containers(self.kind, values)
+
+    def _split(self, values: list[Any], *, verify: bool) -> Column:
+        return ["lists", _lengths(values), _pack_items(self.items, values, verify=verify)]
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "lists":
+            return super().unpack(column, size)
+        return read_containers(self.kind, column, size, [self.items.unpack])
+
+
+@frozen
+class Sets(Layout):
+    """Sets have rows, because their `Form` must sort them."""
+
+    kind: type[set[Any] | frozenset[Any]]
+    items: Layout
+
+    def proves(self, value: Any, seen: list[int]) -> bool:
+        if type(value) is set:
+            seen.append(id(value))
+        if plain_class(value) is not self.kind or not _is_safe_key(self.items):
+            return False
+        return all(map(self.items.proves, value, repeat(seen)))
+
+
+@frozen
+class Dicts(Layout):
+    """Dicts, or read-only views of dicts, which the converter of their field makes again."""
+
+    kind: type[dict[Any, Any] | MappingProxyType[Any, Any]]
+    keys: Layout
+    items: Layout
+
+    def proves(self, value: Any, seen: list[int]) -> bool:
+        if (kind := type(value)) is dict:
+            seen.append(id(value))
+        if kind is not self.kind and plain_class(value) is not self.kind:
+            return False
+        return not value or (
+            _is_safe_key(self.keys)
+            and not (len(value) == 1 and (label_of(dict(value)) or is_mismatch(value)))
+            and all(map(self.keys.proves, value, repeat(seen)))
+            and all(map(self.items.proves, value.values(), repeat(seen)))
+        )
+
+    def fits(self, values: list[Any]) -> bool:
+        return _are_containers(self.kind, values)
+
+    def _split(self, values: list[Any], *, verify: bool) -> Column:
+        keys = _pack_items(self.keys, values, verify=verify)
+        items = _pack_items(self.items, map(self.kind.values, values), verify=verify)
+        return ["dicts", _lengths(values), keys, items]
+
+    def _has_only_parts(self, _values: list[Any]) -> bool:
+        """Return False if a key has a record, because a change in place may have made two equal."""
+        return not _has_records(self.keys)
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "dicts":
+            return super().unpack(column, size)
+        return read_containers(dict, column, size, [self.keys.unpack, self.items.unpack])
+
+
+@frozen
+class Tuples(Layout):
+    """Tuples of a fixed length."""
+
+    parts: Sequence[Layout]
+
+    def proves(self, value: Any, seen: list[int]) -> bool:
+        if type(value) is not tuple or len(value) != len(self.parts):
+            return False
+        return all(part.proves(item, seen) for part, item in zip(self.parts, value, strict=True))
+
+    def fits(self, values: list[Any]) -> bool:
+        return _are_all(tuple, values) and set(map(len, values)) == {len(self.parts)}
+
+    def _split(self, values: list[Any], *, verify: bool) -> Column:
+        columns = [
+            part.pack(list(map(itemgetter(position), values)), verify=verify)
+            for position, part in enumerate(self.parts)
+        ]
+        return ["tuples", columns]
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "tuples":
+            return super().unpack(column, size)
+        parts = zip(self.parts, column[1], strict=True)
+        return list(zip(*(part.unpack(one, size) for part, one in parts), strict=True))
+
+
+def _lengths(containers: list[Any]) -> Column:
+    return scalar_column(list(map(len, containers)))
+
+
+def _pack_items(layout: Layout, containers: Any, *, verify: bool) -> list[Column]:
+    return [layout.pack(block, verify=verify) for block in blocks(chain.from_iterable(containers))]
+
+
+def _is_safe_key(layout: Layout) -> bool:
+    """Return whether each proven value equals its copy and no other, which a NaN does not."""
+    return type(layout) in (Texts, Scalars, Atoms, Choices)
+
+
+def _has_records(key: Layout) -> bool:
+    match key:
+        case Tuples(parts=parts):
+            return any(map(_has_records, parts))
+        case Lists(items=inner) | Optionals(inner=inner):
+            return _has_records(inner)
+        case _:
+            return isinstance(key, _Fields)
+
+
+# Records.
+
+
+@frozen
+class _Fields(Layout):
+    """Objects of exactly one class, with a column for each field."""
+
+    kind: type
+    fields: Mapping[str, Layout]
+    has_identity: bool
+    is_simple: bool
+    """False if the class runs code of its own when an object is restored, which proves nothing."""
+    may_have_extras: bool
+    """True if a proof must look for attributes that are no fields."""
+    _proofs: Sequence[tuple[str, frozenset[type], Callable[..., bool]]] = field(init=False)
+
+    @_proofs.default
+    def _proofs_of_fields(self) -> Any:
+        return [(name, layout.scalars, layout.proves) for name, layout in self.fields.items()]
+
+    def proves(self, value: Any, seen: list[int]) -> bool:
+        if type(value) is not self.kind or not self.is_simple:
+            return False
+        if self.has_identity:
+            seen.append(id(value))
+        for name, scalars, proves in self._proofs:
+            part: Any = getattr(value, name, ...)
+            if (kind := type(part)) in scalars and (kind is not str or part.isascii()):
+                continue  # most fields end here, without a call
+            if not proves(part, seen):
+                return False
+        return not self.may_have_extras or vars(value).keys() <= self.fields.keys()
+
+    def fits(self, values: list[Any]) -> bool:
+        return _are_all(self.kind, values)
+
+    def _has_only_parts(self, values: list[Any]) -> bool:
+        return self.is_simple and are_only_parts(self.kind, values)
+
+
+@frozen
+class Records(_Fields):
+    """Objects of an attrs class or a dataclass."""
+
+    make: Make
+
+    def _split(self, values: list[Any], *, verify: bool) -> Column:
+        columns = {
+            name: layout.pack(list(map(attrgetter(name), values)), verify=verify)
+            for name, layout in self.fields.items()
+        }
+        return ["records", columns]
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        if column[0] != "records" or not column[1].keys() <= self.fields.keys():
+            return super().unpack(column, size)
+        found = {name: self.fields[name].unpack(one, size) for name, one in column[1].items()}
+        if len(found) == len(self.fields):
+            return self.make([found[name] for name in self.fields])
+        # An older release has written them, so the new fields get their defaults.
+        return list(map(record_maker(self.kind), _by_name(found, size)))
+
+
+@frozen
+class Models(_Fields):
+    """Objects of a pydantic model. One more column has the optional fields that were given."""
+
+    def _split(self, values: list[Any], *, verify: bool) -> Column:
+        contents = list(map(vars, values))  # a model's attributes are slow to read
+        columns = {
+            name: layout.pack(list(map(itemgetter(name), contents)), verify=verify)
+            for name, layout in self.fields.items()
+        }
+        if writes_given():
+            required = required_fields(self.kind)
+            given = [frozenset(one.model_fields_set - required) for one in values]
+            columns[GIVEN] = repeated_column(given, sorted)
+        return ["records", columns]
+
+    def unpack(self, column: Column, size: int) -> list[Any]:
+        required = required_fields(self.kind)
+        if column[0] != "records" or not required <= column[1].keys() <= {*self.fields, GIVEN}:
+            return super().unpack(column, size)
+        stored = column[1]
+        found = {
+            name: layout.unpack(stored[name], size)
+            for name, layout in self.fields.items()
+            if name in stored
+        }
+        optional = read_plain(stored[GIVEN], size) if GIVEN in stored else [()] * size
+        given = map(required.union, optional)
+        return list(map(model_maker(self.kind), _by_name(found, size), given))
+
+
+def _by_name(fields: Mapping[str, list[Any]], size: int) -> list[dict[str, Any]]:
+    """Return a dict for each record, given a list for each field."""
+    rows = zip(*fields.values(), strict=True) if fields else [()] * size
+    return list(map(dict, map(zip, repeat(fields), rows)))

@@ -1,0 +1,195 @@
+"""Converts values that do not match their annotations, such as None in a field of the type `str`.
+
+Python does not check what a command stores, and the command is acknowledged before a snapshot meets
+the value. So the value is kept as it is, with a label that names its class:
+
+    {"~as": ["float", 0.5]}
+
+Everything around it has its usual form, so that it can be translated between releases. This is
+several times slower than a `Form`, and is used only after that has failed.
+
+NumPy's scalars are kept too. They must not become Python's numbers, because those overflow, divide
+and print in another way, so that a restarted server would compute other results than the rest.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict, deque
+from collections.abc import Iterable
+from datetime import date, datetime
+from enum import EnumType
+from functools import cache
+from importlib import import_module
+from typing import Any, Final, get_args, get_origin
+
+import cbor2
+
+from quorum._machine.local_errors import raise_if_local
+from quorum._values.cattrs_types import STANDARD_TYPES
+from quorum._values.conversion import Form
+from quorum._values.custom_types import CUSTOM_TYPES
+from quorum._values.everyday_values import MISMATCH, deque_hooks, dict_hooks, is_mismatch
+from quorum._values.hooks import Hooks
+from quorum._values.object_graph import DEPTH_MAX, SCALARS, difference, field_names
+from quorum._values.pydantic_models import is_model, model_hooks
+from quorum._values.records import as_key, field_hint, field_hints, has_overrides
+from quorum._values.stored_records import record_maker
+from quorum._values.unions import members_of, union_hooks
+from quorumkit._caching import cached_property
+from quorumkit._read_only import plain_class
+
+_NUMPY: Final = "numpy."
+"""Begins the label of a scalar of NumPy."""
+
+_COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
+_BUILT_IN: Final = (
+    *SCALARS,
+    *_COLLECTIONS,
+    dict,
+    date,
+    datetime,
+    *STANDARD_TYPES,
+)
+
+
+class TolerantForm:
+    """Like a `Form`, but any part of a value may have another supported type."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._annotation = annotation
+        self.hooks_of = cache(self._new_hooks)
+        """Returns the conversions for the annotation of a part."""
+
+    def plain(self, value: Any) -> Any:
+        """Convert a value to types that CBOR supports. The caller checks that it comes back."""
+        return self.hooks_of(self._annotation).plain(value)
+
+    def typed(self, plain: Any) -> Any:
+        """Undo `plain`."""
+        return self.hooks_of(self._annotation).typed(plain)
+
+    def can_name(self, kind: type) -> bool:
+        """Return whether a value of this class can be kept where the annotation has another."""
+        return self._classes.get(kind.__name__) is kind
+
+    @cached_property
+    def _classes(self) -> dict[str, Any]:
+        """The classes that a label can name: those that each reader is sure to have imported."""
+        kinds, known = [self._annotation], list[Any]()
+        for kind in kinds:  # the list grows meanwhile
+            origin, inner = get_origin(kind) or kind, list(get_args(kind))
+            if _is_record(origin):
+                inner += field_hints(origin).values()
+                known += getattr(sys.modules.get(origin.__module__), "__dict__", {}).values()
+            kinds += [each for each in inner if each not in kinds]
+        own = [each for each in known + kinds if _is_record(each) or isinstance(each, EnumType)]
+        named: list[Any] = [*own, *CUSTOM_TYPES, *_BUILT_IN]
+        return {each.__name__: each for each in named}
+
+    def _new_hooks(self, kind: Any) -> Hooks:
+        members, form = members_of(kind), Form(kind)
+        classes = [get_origin(each) or each for each in members]
+        by_parts = self._hooks_by_parts(members[0]) if len(members) == 1 else None
+        hooks = by_parts or Hooks(form.plain, form.typed)
+        if len(members) > 1:
+            hooks = union_hooks(kind, self.hooks_of)
+
+        def plain(value: Any) -> Any:
+            if form.is_plain(value):
+                return value
+            if _is_numpy_scalar(value):
+                return {MISMATCH: [_NUMPY + type(value).__name__, value.item()]}
+            own = dict if isinstance(value, defaultdict) else plain_class(value)
+            if by_parts and own in classes and not _has_fixed_length(members[0]):
+                return hooks.plain(value)
+            if kept := _if_unchanged(hooks, value):
+                return kept[0]
+            if own is kind or not self.can_name(own):
+                return form.plain(value)  # the caller's comparison then names its place
+            return {MISMATCH: [own.__name__, self.hooks_of(own).plain(value)]}
+
+        def typed(data: Any) -> Any:
+            if not is_mismatch(data):
+                return hooks.typed(data)
+            name, content = data[MISMATCH]
+            if name.startswith(_NUMPY):
+                return _numpy_scalar(name.removeprefix(_NUMPY), content)
+            return self.hooks_of(self._classes[name]).typed(content)
+
+        return Hooks(plain, typed)
+
+    def _hooks_by_parts(self, kind: Any) -> Hooks | None:
+        """Return the hooks of a record or a container, which label only the parts that need it."""
+        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        if is_model(origin):
+            return model_hooks(origin, self.hooks_of)
+        if _is_record(origin) and not has_overrides(origin):
+            return self._record_hooks(kind)
+        if origin in (dict, defaultdict):
+            return self._dict_hooks(origin, *(arguments or (Any, Any)))
+        if origin not in _COLLECTIONS:
+            return None
+
+        def with_hooks(items: Any) -> Iterable[tuple[Hooks, Any]]:
+            kinds = arguments if _has_fixed_length(kind) else (arguments[:1] or (Any,)) * len(items)
+            return zip(map(self.hooks_of, kinds), items, strict=True)
+
+        def plain(value: Any) -> list[Any]:
+            items = [hooks.plain(each) for hooks, each in with_hooks(value)]
+            return sorted(items, key=cbor2.dumps) if origin in (set, frozenset) else items
+
+        whole = Hooks(plain, lambda data: origin(it.typed(each) for it, each in with_hooks(data)))
+        return deque_hooks(whole) if origin is deque else whole
+
+    def _record_hooks(self, kind: Any) -> Hooks:
+        origin, of = get_origin(kind) or kind, self.hooks_of
+        hints = {name: field_hint(kind, name) for name in field_names(origin) or ()}
+        make = record_maker(origin)
+        return Hooks(
+            lambda value: {name: of(hints[name]).plain(getattr(value, name)) for name in hints},
+            lambda data: make({name: of(hints[name]).typed(data[name]) for name in data}),
+        )
+
+    def _dict_hooks(self, origin: type, key: Any, item: Any) -> Hooks:
+        of = self.hooks_of
+        items = Hooks(
+            lambda value: {as_key(of(key).plain(k)): of(item).plain(v) for k, v in value.items()},
+            lambda data: {of(key).typed(k): of(item).typed(v) for k, v in data.items()},
+        )
+        is_implied = origin is defaultdict and item is not Any
+        return dict_hooks(items, lambda: of(item), item if is_implied else None)
+
+
+def _if_unchanged(hooks: Hooks, value: Any) -> list[Any]:
+    """Return a list of the converted value if that comes back unchanged, or else an empty one."""
+    try:
+        plain = hooks.plain(value)
+        copy = hooks.typed(cbor2.loads(cbor2.dumps(plain)))
+        return [] if difference(value, copy, DEPTH_MAX) else [plain]
+    except Exception as error:  # noqa: BLE001 - the hooks are those of another type
+        raise_if_local(error)
+        return []
+
+
+def _is_numpy_scalar(value: Any) -> bool:
+    numpy = sys.modules.get("numpy")
+    if numpy is None or type(value) in CUSTOM_TYPES:
+        return False
+    return isinstance(value, numpy.number | numpy.bool_ | numpy.str_)
+
+
+def _numpy_scalar(name: str, content: Any) -> Any:
+    """Return a scalar of NumPy. A client without NumPy gets Python's own value."""
+    try:
+        return import_module("numpy").dtype(name).type(content)
+    except ModuleNotFoundError:
+        return content
+
+
+def _is_record(kind: Any) -> bool:
+    return isinstance(kind, type) and (is_model(kind) or field_names(kind) is not None)
+
+
+def _has_fixed_length(kind: Any) -> bool:
+    return get_origin(kind) is tuple and ... not in get_args(kind)

@@ -1,0 +1,168 @@
+"""Keeps an object that is stored in several places one object, in snapshots and in arguments.
+
+Serialization writes such an object once for each place. So the places are written too, and after
+decoding all of them get the copy at the first one. An object that contains itself is refused.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import chain
+from typing import Any, Final, TypeAlias
+
+from quorum._values.custom_types import CUSTOM_TYPES
+from quorum._values.former_fields import former_fields_of
+from quorum._values.object_graph import SCALARS, blocks, columns_of, field_names
+from quorum._values.records import is_frozen
+from quorumkit._caching import per_type
+from quorumkit._read_only import PLAIN_CLASSES
+
+Place: TypeAlias = Sequence[str | int]
+"""The steps from a root to a value: names of fields, keys that are text, or else positions."""
+
+_CONTAINERS: Final = (list, dict, set, deque, bytearray)
+
+
+def shared_places(root: object) -> list[list[Place]]:
+    """Return the places of each mutable object that has several, or raise `ValueError`.
+
+    The error names both places of an object that contains itself.
+    """
+    first_places: dict[int, Place] = {}
+    shared: dict[int, list[Place]] = {}
+    waiting: list[tuple[Any, Place]] = [(root, ())]
+    while waiting:
+        value, place = waiting.pop()
+        if has_identity(value.__class__):
+            first = first_places.setdefault(id(value), place)
+            if first is not place:
+                if place[: len(first)] == first:
+                    raise ValueError(
+                        f"`{name_of(root, place)}` is the same object as "
+                        f"`{name_of(root, first) or 'self'}`, which contains it: store a key there"
+                    )
+                shared.setdefault(id(value), [first]).append(place)
+                continue
+        for step, part in steps_in(value):
+            if part.__class__ not in SCALARS:
+                waiting.append((part, (*place, step)))
+    return list(shared.values())
+
+
+def may_have_shared(root: object) -> bool:
+    """Return False only if `shared_places` finds none. This is faster, because it reads columns."""
+    seen: set[int] = set()
+    waiting: list[Iterator[list[Any]]] = [blocks(iter((root,)))]
+    while waiting:
+        if (block := next(waiting[-1], None)) is None:
+            waiting.pop()
+            continue
+        for kind in (kinds := set(map(type, block))) - SCALARS:
+            values = block if len(kinds) == 1 else [one for one in block if type(one) is kind]
+            if has_identity(kind):
+                expected = len(seen) + len(values)
+                seen.update(map(id, values))
+                if len(seen) < expected:
+                    return True
+            waiting.append(chain.from_iterable(map(blocks, columns_of(kind, values))))
+    return False
+
+
+def share(root: object, shared: Iterable[Sequence[Place]]) -> None:
+    """Put one object into all places of each group that `shared_places` has returned.
+
+    Places that do not exist are skipped, because an older release lacks the newer fields.
+    """
+    walker = _Walker()
+    for places in shared:
+        found = []
+        for place in places:
+            with suppress(LookupError, AttributeError):
+                found.append((place, walker.get(root, place)))
+        for place, _ in found[1:]:
+            walker.put(root, place, found[0][1])
+
+
+def replace_at(root: object, places: Iterable[Place], function: Callable[[Any], object]) -> None:
+    """Replace the value at each place that exists by the function's result."""
+    walker = _Walker()
+    for place in places:
+        with suppress(LookupError, AttributeError):
+            walker.put(root, place, function(walker.get(root, place)))
+
+
+def name_of(root: object, place: Place) -> str:
+    """Return a place as Python would write it, like `jobs['sweep'].steps[0]`."""
+    walker, name = _Walker(), ""
+    value: Any = root
+    for step in place:
+        is_field = field_names(value.__class__) is not None
+        name += f".{step}" if is_field else f"[{walker.key(value, step)!r:.40}]"
+        value = walker.get(value, (step,))
+    return name.removeprefix(".")
+
+
+@per_type
+def has_identity(kind: Any) -> bool:
+    """Return whether a program can notice that a value of this class was copied."""
+    if kind in CUSTOM_TYPES:
+        return kind.__hash__ in (None, object.__hash__)
+    if field_names(kind) is None:
+        return issubclass(kind, _CONTAINERS) and kind not in PLAIN_CLASSES
+    return not is_frozen(kind) or kind.__eq__ is object.__eq__
+
+
+def steps_in(value: Any) -> Iterable[tuple[str | int, Any]]:
+    """Return each part of a value, with the step that leads to it in a `Place`."""
+    if (names := field_names(value.__class__)) is not None:
+        return [(name, getattr(value, name, None)) for name in names]
+    if isinstance(value, dict):
+        items = enumerate(value.items())
+        return ((key if type(key) is str else at, part) for at, (key, part) in items)
+    return enumerate(value) if isinstance(value, list | tuple | deque) else ()
+
+
+def _present_name(record: object, step: str | int) -> str:
+    """Return the name of a field, which may have had another one when the place was written."""
+    return former_fields_of(type(record)).get(str(step)) or str(step)
+
+
+class _Walker:
+    """Follows places, and finds the key at a position of a dict in constant time."""
+
+    def __init__(self) -> None:
+        self._keys: dict[int, tuple[object, list[Any]]] = {}
+        """The keys of each dict by its ID. The dict is kept, so that its ID is not reused."""
+
+    def key(self, holder: Any, step: str | int) -> Any:
+        if isinstance(step, str) or not isinstance(holder, dict):
+            return step
+        if id(holder) not in self._keys:
+            self._keys[id(holder)] = holder, list(holder)
+        return self._keys[id(holder)][1][step]
+
+    def get(self, value: Any, place: Place) -> Any:
+        for step in place:
+            if field_names(value.__class__) is None:
+                value = value[self.key(value, step)]
+            elif (name := _present_name(value, step)) in (field_names(value.__class__) or ()):
+                value = getattr(value, name)
+            else:
+                raise AttributeError(step)
+        return value
+
+    def put(self, holder: Any, place: Place, value: object) -> Any:
+        """Store a value at a place, and return the holder. A tuple is replaced by a new one."""
+        step, *rest = place
+        if rest:
+            value = self.put(self.get(holder, (step,)), rest, value)
+        if field_names(holder.__class__) is not None:
+            object.__setattr__(holder, _present_name(holder, step), value)
+        elif isinstance(holder, tuple):
+            items = (value if at == step else item for at, item in enumerate(holder))
+            return tuple.__new__(type(holder), items)
+        else:
+            holder[self.key(holder, step)] = value
+        return holder

@@ -1,0 +1,116 @@
+"""Makes attrs classes and dataclasses from stored values, which their own code must not change.
+
+A value is checked once, when the application makes it. A later release may add a validator, a
+converter or a `__post_init__`, and that must neither refuse nor change what is already stored.
+
+The constructor is still called, because it may compute attributes that are no fields. But each
+field that it has changed gets its stored value back. If the constructor raises an error, the record
+is made without it.
+
+A frozen attrs class that has only validators and converters computes no such attributes, so its
+constructor is skipped. Its converters still run, since they may choose the class of a value.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
+from typing import Any
+
+import attrs
+
+from quorum._machine.local_errors import raise_if_local
+from quorum._values.object_graph import field_names
+from quorum._values.records import field_defaults, only_checks_fields, only_stores_fields
+
+
+def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
+    """Return a function that makes a record from its fields. A missing field gets its default."""
+    fields: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
+    keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
+
+    def make(values: Mapping[str, Any]) -> Any:
+        given = {keywords[name]: _copied(values[name]) for name in values if name in keywords}
+        try:
+            record = kind(**given)
+        except Exception as error:  # noqa: BLE001 - a check of the application may raise anything
+            raise_if_local(error)
+            record = _with_defaults(kind, keywords.keys() - values.keys())
+        for name, value in values.items():
+            if not (name in keywords and _has_value(record, name, value)):
+                object.__setattr__(record, name, value)
+        return record
+
+    if not only_checks_fields(kind):
+        return make
+    converters = _converters(kind)
+
+    def make_without_init(values: Mapping[str, Any]) -> Any:
+        if len(values) < len(keywords):
+            return make(values)
+        record = object.__new__(kind)
+        for name, value in values.items():
+            object.__setattr__(record, name, value)
+        for name, convert in converters.items():
+            object.__setattr__(record, name, convert(values[name]))
+        return record
+
+    return make_without_init
+
+
+def column_maker(kind: Any) -> Callable[[Sequence[list[Any]]], list[Any]]:
+    """Like `record_maker`, but the function makes many records, from a list for each field."""
+    parameters = inspect.signature(kind).parameters.values()
+    is_positional = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
+    if is_positional and only_stores_fields(kind):
+        return lambda columns: list(map(kind, *columns))
+    names, make = field_names(kind) or (), record_maker(kind)
+    return lambda columns: [
+        make(dict(zip(names, values, strict=True))) for values in zip(*columns, strict=True)
+    ]
+
+
+def is_read_only_mapping(kind: Any, name: str) -> bool:
+    """Return whether the converter of a field turns a stored dict into a read-only view."""
+    convert = _converters(kind).get(name) if only_checks_fields(kind) else None
+    return convert is not None and type(convert({})) is MappingProxyType
+
+
+def _converters(kind: Any) -> dict[str, Callable[[Any], Any]]:
+    fields = attrs.fields(kind)
+    return {one.name: partial(_converted, one.converter) for one in fields if one.converter}
+
+
+def _converted(converter: Callable[[Any], Any], value: Any) -> Any:
+    """Return a stored value in the class that a converter chooses, if that changes nothing else."""
+    try:
+        made = converter(_copied(value))
+    except Exception as error:  # noqa: BLE001 - a check of the application may raise anything
+        raise_if_local(error)
+        return value
+    return made if type(made) is not type(value) and (made == value) is True else value
+
+
+def _copied(value: Any) -> Any:
+    """Return a copy of a container, which the constructor may change in place, as `sort` does."""
+    return value.copy() if type(value) in (list, dict, set) else value
+
+
+def _has_value(record: object, name: str, value: Any) -> bool:
+    """Return True also for an equal value of another class, such as a read-only view of a dict."""
+    made = getattr(record, name, dataclasses.MISSING)
+    return made is value or (made == value) is True
+
+
+def _with_defaults(kind: Any, missing: set[str]) -> Any:
+    """Return a record that has only the fields for which nothing is stored."""
+    record = kind.__new__(kind)
+    for name, default in field_defaults(kind).items():
+        if name in missing:
+            if default is None:
+                raise TypeError(f"{kind.__name__} has no value for `{name}`")
+            object.__setattr__(record, name, default())
+    return record

@@ -1,0 +1,539 @@
+"""Translates encoded values from the schema of one release to that of another.
+
+A translation loses no data, unless the user has declared that it may:
+
+- A field that the target does not know is left out if it has its default. A reader that knows the
+  field fills that default in again.
+- A field is renamed or dropped as `@former_fields` says.
+- Any other value is kept if it means the same in the target. Otherwise it is `Untranslatable`.
+
+So whether two releases can work together depends on the values, not on the types alone. All values
+here are *plain*: converted to the types that CBOR supports, but not yet encoded.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any, Final, Literal, NamedTuple, TypeVar
+
+import cbor2
+
+from quorum._values.cattrs_types import from_other_release
+from quorum._values.column_format import Column, read_plain, with_sizes
+from quorum._values.everyday_values import DEFAULTDICT, DEQUE, is_mismatch, label_of
+from quorum._values.pydantic_models import GIVEN
+from quorum._values.records import as_key
+from quorum._values.schema import Field, Node, Schema, Type
+from quorumkit._net.strict_cbor import STRICT
+
+T = TypeVar("T")
+
+SCHEMA_BYTES_MAX: Final = 32 * 1024
+UNION_MEMBERS_MAX: Final = 64
+"""The limits of a client's schema, which bound the time of a translation."""
+
+_SCALARS: Final[dict[str, type | tuple[type, ...]]] = {
+    "NoneType": type(None),
+    "bool": bool,
+    "int": int,
+    "float": (int, float),
+    "str": str,
+    "bytes": bytes,
+}
+_SEQUENCES: Final = (list, tuple, set, frozenset)
+_UNKNOWN: Final = Node("any")
+_NO_FIELD: Final = Field((), None)
+
+
+_ROWS: Final = "_rows"
+"""The only field of a `Table`."""
+
+_ABSENT: Final = object()
+
+
+class Untranslatable(ValueError):
+    """The target schema has no place for a value, or needs a field that the value lacks."""
+
+    def __init__(self, value: Any, field: str = "") -> None:
+        super().__init__()
+        self.value = value
+        self.field = field
+        """The name of the field, if only one of the schemas has it."""
+        self.place = field and f".{field}"
+        """The path of the value, like `.jobs[3].priority`."""
+
+    @property
+    def is_absent(self) -> bool:
+        """True if the target needs a field for which there is neither a value nor a default."""
+        return self.value is _ABSENT
+
+    def without_values(self) -> Untranslatable:
+        """Return a copy that a log may show. It hides keys too, which may be secrets."""
+        hidden = Untranslatable(self.value if self.is_absent else ..., self.field)
+        hidden.place = re.sub(r"(?s)\[.*\]", "[...]", self.place)
+        return hidden
+
+    def __repr__(self) -> str:
+        return f"an unknown value, {self}"
+
+    def __str__(self) -> str:
+        place = f"`{self.place.removeprefix('.'):.100}`"
+        value = "..." if self.value is ... else repr(self.value)
+        return f"no value for {place}" if self.is_absent else f"{place} = {value:.100}"
+
+
+class Purpose(Enum):
+    """Why a value is translated. This decides what happens to fields that only one schema has."""
+
+    REQUEST = auto()
+    """A server reads a client's call. Any default will do, because the log gets its value."""
+    READ = auto()
+    """A server reads stored data. All servers must fill in the same, so defaults must be fixed."""
+    WRITE = auto()
+    """A server stores data.
+
+    It adds the target's fields that it lacks, with their fixed defaults.
+    """
+    REPLY = auto()
+    """A server answers a client whose release it does not know. Source and target are the same.
+
+    A renamed field is sent under its former names too. The client ignores the names that it lacks.
+    """
+    ANSWER = auto()
+    """A caller reads a result, and has no use for the fields that it does not know."""
+
+
+class Difference(NamedTuple):
+    """Something in the source schema that is not in the target."""
+
+    place: str
+    kind: Literal[
+        "field",
+        "required field",
+        "renamed",
+        "dropped",
+        "absent",
+        "default",
+        "member",
+        "value",
+        "type",
+        "order",
+        "table",
+    ]
+    """A `field` is only in the source, and has a fixed default.
+
+    A `renamed` or `dropped` field is declared with `@former_fields`. An `absent` field is only in
+    the target. A `member` belongs to an enum or a union. `value` means that a member of an enum has
+    another value. A `table` is a dict in the other schema.
+    """
+    fields: tuple[Field, Field] | None = None
+    """The field in the source and in the target, if its `default` differs."""
+
+
+class Translator:
+    """Translates values of the source schema to the target. An answer has no source schema."""
+
+    def __init__(
+        self, source: Schema | None, target: Schema, purpose: Purpose = Purpose.REQUEST
+    ) -> None:
+        self._source, self._target = source or Schema((), ()), target
+        self._purpose = purpose = Purpose.ANSWER if source is None else purpose
+        self._drops_any = purpose is Purpose.ANSWER
+        self._fills = purpose is Purpose.WRITE
+        self._unchanged: dict[tuple[Type, Type], bool] = {}
+
+    def translate(self, value: Any) -> Any:
+        """Return the value as the target would write it, or raise `Untranslatable`."""
+        return self._translate(value, self._source.root, self._target.root)
+
+    def translate_column(self, column: Column) -> Column:
+        """Like `translate`, for the column of one value. The source may only have more fields."""
+        return self._column(column, 1, self._source.root, self._target.root)
+
+    def differences(self) -> list[Difference]:
+        """Return everything that the source has and the target has not."""
+        found = self._differences(self._source.root, self._target.root, "", set())
+        return [each for each in found if not (each.fields and self._same_default(*each.fields))]
+
+    # Values.
+
+    def _translate(self, value: Any, source: Type, target: Type) -> Any:
+        if self._is_unchanged(source, target) or is_mismatch(value):
+            return value
+        if label_of(value) in (DEQUE, DEFAULTDICT):
+            return self._labelled(value, source, target)
+        if value is not None and (
+            rows := _dict_and_table(self._source, source, self._target, target)
+        ):
+            if None in value.values():  # a table has no such rows
+                raise Untranslatable(None)
+            return {_ROWS: self._translate(value, source, rows)}
+        if value is not None and (
+            rows := _dict_and_table(self._target, target, self._source, source)
+        ):
+            return self._translate(value[_ROWS], rows, target)
+        ours = _match(self._source, source, value) or _UNKNOWN
+        theirs = _match(self._target, target, value) or self._record_for(value, source, target)
+        opaque = _opaque_kinds(self._source, source) if ours is _UNKNOWN else set()
+        if opaque & _opaque_kinds(self._target, target):
+            return value  # a date, for instance
+        if theirs is None and ours is _UNKNOWN and self._drops_any:
+            return value
+        if theirs is None or (opaque and theirs.kind != "any") or _has_moved(ours, theirs, value):
+            raise Untranslatable(value)
+        parts = ours.parts if ours.kind == theirs.kind else [()] * len(theirs.parts)
+        match theirs.kind:
+            case "record":
+                return self._record(value, ours, theirs)
+            case "list":
+                pairs = enumerate(value)
+                return [self._part(at, each, parts[0], theirs.parts[0]) for at, each in pairs]
+            case "tuple":
+                items = zip(value, parts, theirs.parts, strict=True)
+                return [self._part(at, *item) for at, item in enumerate(items)]
+            case "dict":
+                keys = [as_key(self._part([k], k, parts[0], theirs.parts[0])) for k in value]
+                values = [self._part([k], v, parts[1], theirs.parts[1]) for k, v in value.items()]
+                return dict(zip(keys, values, strict=True))
+            case _:
+                return value
+
+    def _labelled(self, value: Mapping[str, Any], source: Type, target: Type) -> dict[str, Any]:
+        """Translate a `deque` with its `maxlen`, or a `defaultdict` with its default value."""
+        ((label, (option, items)),) = value.items()
+        if label == DEFAULTDICT:
+            ours = _match(self._source, source, items) or _UNKNOWN
+            theirs = _match(self._target, target, items) or _UNKNOWN
+            if theirs.kind == "dict":
+                option = self._translate(option, (*ours.parts, (), ())[1], theirs.parts[1])
+        return {label: [option, self._translate(items, source, target)]}
+
+    def _record_for(self, value: Any, source: Type, target: Type) -> Node | None:
+        """Return the target's class for a record that lacks a required field of it, if any.
+
+        The required field may only have been renamed. If it is really missing, `_record` raises an
+        error that names it.
+        """
+        if not isinstance(value, Mapping):
+            return None
+        ours, candidates = _match(self._source, source, value), _records(self._target, target)
+        for theirs in candidates:
+            if _fits(theirs, {_name_in(theirs, ours or _UNKNOWN, name): None for name in value}):
+                return theirs
+        is_same_class = len(candidates) == len(_records(self._source, source)) == 1
+        return candidates[0] if is_same_class and ours and ours.kind == "record" else None
+
+    def _record(self, value: Mapping[str, Any], ours: Node, theirs: Node) -> dict[str, Any]:
+        fields, others = {}, {}
+        for name, item in value.items():
+            source, default, _ = ours.fields.get(name, _NO_FIELD)
+            if (new_name := _name_in(theirs, ours, name)) in theirs.fields:
+                fields[new_name] = self._part(name, item, source, theirs.fields[new_name].type)
+            elif name == GIVEN:
+                given = (_name_in(theirs, ours, each) for each in item)
+                if kept := sorted(one for one in given if one in theirs.fields or GIVEN in one):
+                    others[name] = kept
+            elif ours.kind == "record" and name not in ours.fields:
+                others[name] = item  # not a field, like the places of shared arguments
+            elif not (self._drops(theirs, name) or cbor2.dumps(item) == default):
+                raise Untranslatable(item, name if isinstance(name, str) else "")
+        for name, default in self._absent_fields(ours, theirs).items():
+            if name not in fields:
+                if not default:
+                    raise Untranslatable(_ABSENT, name)
+                fields[name] = cbor2.loads(default)
+        others |= {old: fields[new] for old, new in self._aliases(ours) if new in fields}
+        return {name: fields[name] for name in theirs.fields if name in fields} | others
+
+    def _aliases(self, ours: Node) -> list[tuple[str, str]]:
+        """Return the former names that a reply adds to a record, each with the present name."""
+        renamed = ours.former.items() if self._purpose is Purpose.REPLY else ()
+        return [(old, new) for old, new in renamed if new is not None]
+
+    def _drops(self, theirs: Node, name: str) -> bool:
+        """Return whether a field that the target lacks is left out, whatever value it has."""
+        return self._drops_any or (name in theirs.former and self._purpose is not Purpose.WRITE)
+
+    def _absent_fields(self, ours: Node, theirs: Node) -> dict[str, bytes | None]:
+        """Return the fields that only the target has, with their defaults.
+
+        Fields that the reader of the value will fill in itself are left out.
+        """
+        if self._purpose not in (Purpose.READ, Purpose.WRITE) or ours.kind != "record":
+            return {}
+        known = {_name_in(theirs, ours, name) for name in ours.fields}
+        return {
+            name: field.default
+            for name, field in theirs.fields.items()
+            if name not in known and (self._fills or not field.default)
+        }
+
+    def _part(self, step: str | int | list[Any], value: Any, source: Type, target: Type) -> Any:
+        """Translate a field (by its name), an item (by its position), or a key (in a list)."""
+        try:
+            return self._translate(value, source, target)
+        except Untranslatable as error:
+            text = f".{step}" if isinstance(step, str) else f"[{str(step).strip('[]')}]"
+            error.place = text + error.place
+            raise
+
+    def _is_unchanged(self, source: Type, target: Type) -> bool:
+        """Return True if no value of this type needs a translation, so that it can be skipped."""
+        known = self._unchanged.get((source, target))
+        if known is None:
+            found = self._differences(source, target, "", set())
+            known = bool(source) and all(each.kind == "default" for each in found)
+            self._unchanged[source, target] = known
+        return known
+
+    # Columns.
+
+    def _column(self, column: Column, size: int, source: Type, target: Type) -> Column:
+        if self._is_unchanged(source, target):
+            return column
+        ours, theirs = self._source.only_node(source), self._target.only_node(target)
+        match column:
+            case ["optional", flags, present]:
+                return ["optional", flags, self._column(present, sum(flags), source, target)]
+            case ["lists" | "dicts" as kind, lengths, *parts] if ours.parts and theirs.parts:
+                sized = (with_sizes(packed, read_plain(lengths, size)) for packed in parts)
+                translated = (
+                    [self._column(*block, our_part, their_part) for block in blocks]
+                    for blocks, our_part, their_part in zip(
+                        sized, ours.parts, theirs.parts, strict=True
+                    )
+                )
+                return [kind, lengths, *translated]
+            case ["records", fields] if ours.fields and theirs.fields:
+                return ["records", self._field_columns(fields, size, ours, theirs)]
+        return ["rows", [self._translate(one, source, target) for one in read_plain(column, size)]]
+
+    def _field_columns(
+        self, fields: Mapping[str, Column], size: int, ours: Node, theirs: Node
+    ) -> dict[str, Column]:
+        kept = {}
+        for name, column in fields.items():
+            source, default, _ = ours.fields.get(name, _NO_FIELD)
+            if name in theirs.fields:
+                kept[name] = self._column(column, size, source, theirs.fields[name].type)
+            elif name == GIVEN:
+                kind, distinct, numbers = column
+                kept[name] = [
+                    kind,
+                    [sorted(theirs.fields.keys() & one) for one in distinct],
+                    numbers,
+                ]
+            else:
+                for value in read_plain(column, size):
+                    if cbor2.dumps(value) != default:
+                        raise Untranslatable(value, name)
+        return kept
+
+    # Types.
+
+    def _differences(
+        self, source: Type, target: Type, place: str, seen: set[tuple[int, int]]
+    ) -> Iterator[Difference]:
+        if any(self._target.nodes[each].kind == "any" for each in target):
+            return
+        our_rows = _dict_and_table(self._target, target, self._source, source)
+        their_rows = _dict_and_table(self._source, source, self._target, target)
+        if our_rows or their_rows:
+            yield Difference(place, "table")
+            source = _with_rows(self._source, source, our_rows)
+            target = _with_rows(self._target, target, their_rows)
+        pairs = [(each, self._counterpart(each, source, target)) for each in source]
+        for one, other in pairs:
+            if other is None:
+                is_union = any(found is not None for _, found in pairs)
+                yield Difference(place, "member" if is_union else "type")
+            elif (one, other) not in seen:
+                seen.add((one, other))
+                ours, theirs = self._source.nodes[one], self._target.nodes[other]
+                yield from self._node_differences(ours, theirs, place, seen)
+
+    def _node_differences(
+        self, ours: Node, theirs: Node, place: str, seen: set[tuple[int, int]]
+    ) -> Iterator[Difference]:
+        if not set(ours.values) <= set(theirs.values):
+            yield Difference(place, "member")
+        values = dict(zip(theirs.names, theirs.values, strict=False))
+        pairs = zip(ours.names, ours.values, strict=False)
+        if any(values.get(name, value) != value for name, value in pairs):
+            yield Difference(place, "value")
+        if ours.kind == "tuple" and _has_moved(ours, theirs, None):
+            yield Difference(place, "type")
+        shared = [name for name in ours.fields if name in theirs.fields]
+        if shared != [name for name in theirs.fields if name in ours.fields]:
+            yield Difference(place, "order")
+        for source, target in zip(ours.parts, theirs.parts, strict=True):
+            yield from self._differences(source, target, f"{place}[...]", seen)
+        for _, name in self._aliases(ours):
+            yield Difference(f"{place}.{name}", "renamed")
+        for name in self._absent_fields(ours, theirs):
+            yield Difference(f"{place}.{name}", "absent")
+        for name, field in ours.fields.items():
+            inner, new_name = f"{place}.{name}", _name_in(theirs, ours, name)
+            if (other := theirs.fields.get(new_name)) is None:
+                undeclared: Any = "field" if field.default else "required field"
+                yield Difference(inner, "dropped" if name in theirs.former else undeclared)
+                continue
+            if new_name != name:
+                yield Difference(inner, "renamed")
+            if other.default not in (None, field.default):
+                yield Difference(inner, "default", (field, other))
+            yield from self._differences(field.type, other.type, inner, seen)
+
+    def _same_default(self, ours: Field, theirs: Field) -> bool:
+        """Return True if the defaults differ only by new fields of a nested class."""
+        if not ours.default:
+            return False
+        try:
+            default = self._translate(cbor2.loads(ours.default), ours.type, theirs.type)
+        except Untranslatable:
+            return False
+        return cbor2.dumps(default) == theirs.default
+
+    def _counterpart(self, one: int, source: Type, target: Type) -> int | None:
+        """Return the member of the target that is the same class or container as this one."""
+        other = _most_similar(self._source.nodes[one], self._target, target)
+        if other is None or self._source.nodes[one].kind != "record":
+            return other
+        return (
+            other if _most_similar(self._target.nodes[other], self._source, source) == one else None
+        )
+
+
+def read_answer(plain: Any, typed: Callable[[Any], T], schema: Callable[[], Schema]) -> T:
+    """Convert an answer, which may be from a newer release than the reader's own `schema`.
+
+    Unknown fields are then left out, and an enum gets an object for each unknown member.
+    """
+    with suppress(Exception):  # if this fails, translate first; a real error is then raised again
+        return typed(plain)
+    with from_other_release():
+        return typed(Translator(None, schema()).translate(plain))
+
+
+def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
+    """Translate a request from the encoded schema of its sender; raise ValueError if it cannot be.
+
+    So a client may have new fields before the server has, as long as they have their defaults.
+    """
+    if sender == own.encoded:
+        return plain
+    if len(sender) > SCHEMA_BYTES_MAX:
+        return plain  # too large to translate, so any new fields will be refused
+    theirs = Schema.from_plain(cbor2.loads(sender, **STRICT))
+    fields = (each.type for node in theirs.nodes for each in node.fields.values())
+    parts = (each for node in theirs.nodes for each in node.parts)
+    if max(map(len, (theirs.root, *fields, *parts))) > UNION_MEMBERS_MAX:
+        return plain
+    return Translator(theirs, own).translate(plain)
+
+
+def _dict_and_table(one: Schema, mapping: Type, other: Schema, table: Type) -> Type:
+    """If the first type is a dict and the second one a `Table`, return the type of its rows."""
+    fields = other.only_node(table).fields
+    is_pair = fields.keys() == {_ROWS} and one.only_node(mapping).kind == "dict"
+    return fields[_ROWS].type if is_pair else ()
+
+
+def _with_rows(schema: Schema, members: Type, rows: Type) -> Type:
+    """Return a type in which `rows`, if any, take the place of their table."""
+    others = tuple(each for each in members if schema.nodes[each].kind != "record")
+    return rows + others if rows else members
+
+
+def _name_in(theirs: Node, ours: Node, name: str) -> str:
+    """Return the name that the target has for a field, which either release may have renamed."""
+    if name in theirs.fields:
+        return name
+    older = (old for old, new in ours.former.items() if new == name and old in theirs.fields)
+    return theirs.former.get(name) or next(older, name)
+
+
+def _has_moved(ours: Node, theirs: Node, value: Any) -> bool:
+    """Return whether the target would misread a value, because members or items were reordered."""
+    if ours.kind != theirs.kind or not ours.names:
+        return False
+    if ours.kind == "tuple":
+        pairs = list(zip(ours.names, theirs.names, strict=False))
+    else:
+        meant = dict(zip(theirs.values, theirs.names, strict=False))
+        members = zip(ours.names, ours.values, strict=True)
+        pairs = [(name, meant.get(one, name)) for name, one in members if _has(ours, value, one)]
+    return any(old != new and (old in theirs.names or new in ours.names) for old, new in pairs)
+
+
+def _has(enum: Node, value: Any, member: bytes) -> bool:
+    """Return whether a value is this member of an enum, or has it among its flags."""
+    if enum.kind == "flags":
+        return bool(value & cbor2.loads(member))
+    return member == cbor2.dumps(value)
+
+
+def _records(schema: Schema, members: Type) -> list[Node]:
+    return [node for each in members if (node := schema.nodes[each]).kind == "record"]
+
+
+def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:
+    def similarity(position: int) -> tuple[int, int, int]:
+        other = schema.nodes[position]
+        shared = node.fields.keys() & other.fields.keys()
+        defaults = sum(node.fields[name].default == other.fields[name].default for name in shared)
+        return len(shared) + len({*node.values} & {*other.values}), defaults, -len(other.fields)
+
+    shape = node.kind, len(node.parts)
+    alike = [at for at in members if (schema.nodes[at].kind, len(schema.nodes[at].parts)) == shape]
+    return max(alike, key=similarity, default=None)
+
+
+def _match(schema: Schema, members: Type, value: Any) -> Node | None:
+    """Return the member of a type that fits a value; of several records, that with most fields."""
+    nodes = [schema.nodes[each] for each in members]
+    nodes = [node for node in nodes if _fits(node, value)]
+    if len(nodes) > 1 and isinstance(value, Mapping):
+        nodes = [node for node in nodes if _has_tags(schema, node, value)]
+        nodes.sort(key=lambda node: (-len(node.fields.keys() & value.keys()), len(node.fields)))
+    return nodes[0] if nodes else None
+
+
+def _fits(node: Node, value: Any) -> bool:
+    """Return whether a value has the outer form that a node describes."""
+    match node.kind:
+        case "record":
+            required = (name for name, field in node.fields.items() if field.default is None)
+            return isinstance(value, Mapping) and all(name in value for name in required)
+        case "dict":
+            return isinstance(value, Mapping)
+        case "list":
+            return isinstance(value, _SEQUENCES)
+        case "tuple":
+            return isinstance(value, list | tuple) and len(value) == len(node.parts)
+        case "choice":
+            return cbor2.dumps(value) in node.values
+        case "flags":
+            return isinstance(value, int) and not value & ~sum(map(cbor2.loads, node.values))
+        case kind:
+            return kind == "any" or isinstance(value, _SCALARS.get(kind, ()))
+
+
+def _has_tags(schema: Schema, node: Node, value: Mapping[str, Any]) -> bool:
+    """Return whether the `Literal` fields fit, by which the records of a union may differ."""
+    for name, field in node.fields.items():
+        choices: Sequence[Node] = [schema.nodes[each] for each in field.type]
+        is_tag = name in value and all(each.kind == "choice" for each in choices)
+        if is_tag and not any(_fits(each, value[name]) for each in choices):
+            return False
+    return True
+
+
+def _opaque_kinds(schema: Schema, members: Type) -> set[str]:
+    """Return the scalar types that are encoded as another one, as a date is."""
+    nodes = (schema.nodes[each] for each in members)
+    kinds = {node.kind for node in nodes if not (node.parts or node.fields or node.values)}
+    return kinds - {*_SCALARS, "any", "record"}

@@ -1,0 +1,277 @@
+"""Tells the members of a union apart in encoded values.
+
+Classes are recognized by their fields, and by the values of `Literal` fields. Where that is not
+possible, the encoding has one more key, the *tag*, which contains the name of the class. Any other
+member, such as a date beside a text, is *wrapped* if it could be mistaken: it becomes a map whose
+only key is its tag.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from datetime import time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import cache, lru_cache
+from ipaddress import (
+    IPv4Address,
+    IPv4Interface,
+    IPv4Network,
+    IPv6Address,
+    IPv6Interface,
+    IPv6Network,
+)
+from types import GenericAlias, NoneType, UnionType
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, Union, get_args, get_origin
+from uuid import UUID
+
+import cbor2
+
+from quorum._machine.local_errors import raise_if_local
+from quorum._values.hooks import Hooks
+from quorum._values.object_graph import DEPTH_MAX, SCALARS, difference, field_names
+from quorum._values.records import field_defaults, field_hints, is_typeddict, meaning_of
+from quorumkit._read_only import plain_class
+
+TAG_PREFIX: Final = "="
+"""The beginning of a tag. No field has such a name."""
+
+NATIVE_TYPES: Final = (
+    UUID,
+    IPv4Address,
+    IPv4Interface,
+    IPv4Network,
+    IPv6Address,
+    IPv6Interface,
+    IPv6Network,
+)
+"""Types that CBOR itself encodes, and that cattrs does not know."""
+
+_KEY_SETS_MAX: Final = 256
+"""The combinations of keys for which a union remembers the class."""
+
+_SCALARS: Final = SCALARS | set(NATIVE_TYPES)
+
+_NEVER_SCALAR: Final = (list, tuple, set, frozenset, deque, Decimal, time, timedelta)
+"""Types whose encoding is never mistaken for a scalar or a class."""
+
+
+class _Record(NamedTuple):
+    """The fields by which the decoder recognizes one member of a union."""
+
+    member: Any
+    fields: Collection[str]
+    required: set[str]
+    literals: Mapping[str, Sequence[Any]]
+
+    def resembles(self, other: _Record) -> bool:
+        """Return whether an encoded value could belong to both classes."""
+        return (
+            self.required.issubset(other.fields)
+            and other.required.issubset(self.fields)
+            and all(
+                any(each in other.literals.get(name, choices) for each in choices)
+                for name, choices in self.literals.items()
+            )
+        )
+
+    def fits(self, plain: Mapping[str, Any]) -> bool:
+        """Return whether an encoded value has the required fields and the literals of the class."""
+        return self.required <= plain.keys() and all(
+            plain[name] in choices for name, choices in self.literals.items() if name in plain
+        )
+
+
+def members_of(kind: Any) -> tuple[Any, ...]:
+    """Return the members of a union; any other type is its own only member."""
+    return tuple(dict.fromkeys(_members(kind)))
+
+
+def _members(kind: Any) -> Iterator[Any]:
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is Annotated:
+        yield from _members(arguments[0])
+    elif origin in (Union, UnionType):
+        for each in arguments:
+            yield from _members(each)
+    elif Sequence in (origin, kind):
+        (item,) = arguments or (Any,)
+        yield from (GenericAlias(list, item), GenericAlias(tuple, (item, ...)))
+    elif (meant := meaning_of(kind)) is not kind:
+        yield from _members(meant)
+    else:
+        yield kind
+
+
+def wrappers_of(members: Sequence[Any]) -> dict[Any, str]:
+    """Return the tag of each member that is wrapped."""
+    others = [each for each in members if not _is_scalar(each) and not _is_record(each)]
+    if len(others) == 1 and not _is_mistakable(others[0], members):
+        return {}
+    twins = Counter(map(_class_of, others))
+    tags = {
+        each: TAG_PREFIX + _name_of(each if twins[_class_of(each)] > 1 else _class_of(each))
+        for each in others
+    }
+    if len(set(tags.values())) < len(tags):
+        raise TypeError(f"two members of a union have equal names: {others}")
+    return tags
+
+
+def _name_of(kind: Any) -> str:
+    """Return a name like `list[int]`. It is the same for `A | B` and `B | A`, which are equal."""
+    if get_origin(kind) in (Annotated, Union, UnionType):
+        return "|".join(sorted(map(_name_of, members_of(kind))))
+    name = getattr(_class_of(kind), "__name__", None) or repr(kind)
+    return f"{name}[{','.join(map(_name_of, get_args(kind)))}]" if get_args(kind) else name
+
+
+def _is_mistakable(member: Any, members: Sequence[Any]) -> bool:
+    """Return whether the encoding of a member may look like that of a scalar or a class."""
+    kind = _class_of(member)
+    if is_typeddict(kind) or (isinstance(kind, type) and issubclass(kind, Mapping)):
+        return any(map(_is_record, members))
+    if kind in (Any, object, *_NEVER_SCALAR) or isinstance(kind, TypeVar):
+        return False
+    return any(_is_scalar(each) and each not in (NoneType, *NATIVE_TYPES) for each in members)
+
+
+def tags_of(members: Sequence[Any]) -> dict[Any, str]:
+    """Return the tag of each member that needs one; raise TypeError if two tags would be equal."""
+    records = _records(members)
+    tags = {
+        one.member: f"{TAG_PREFIX}{_class_of(one.member).__name__}"
+        for one in records
+        if any(one.resembles(other) for other in records if other is not one)
+    }
+    if len(set(tags.values())) < len(tags):
+        raise TypeError(f"two classes of a union have equal fields and equal names: {list(tags)}")
+    return tags
+
+
+def needs_hooks(kind: Any) -> bool:
+    """Return whether this type stands for a union that is not left to cattrs."""
+    is_union = (get_origin(kind) or kind) in (Union, UnionType, Sequence)
+    return is_union and sum(each is not NoneType for each in members_of(kind)) > 1
+
+
+def union_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
+    """Return the conversions of a union. `hooks_of` is called at their first use."""
+    union = _Union(kind, cache(hooks_of))
+    return Hooks(union.plain, union.typed)
+
+
+class _Union:
+    """Converts the values of one union."""
+
+    def __init__(self, kind: Any, hooks_of: Callable[[Any], Hooks]) -> None:
+        members = members_of(kind)
+        self._kind, self._hooks_of = kind, hooks_of
+        self._records, self._tags = _records(members), tags_of(members)
+        self._wrappers = wrappers_of(members)
+        self._wrapped = {tag: member for member, tag in self._wrappers.items()}
+        self._scalars = {each for each in members if each in _SCALARS}
+        if float in self._scalars:
+            self._scalars.add(int)
+        if int in self._scalars:
+            self._scalars.add(bool)
+        self._literals = [value for each in members if _is_scalar(each) for value in get_args(each)]
+        self._others = sorted((each for each in members if not _is_scalar(each)), key=_name_of)
+        self._bare = [
+            each for each in self._others if not _is_record(each) and each not in self._wrappers
+        ]
+        classes = Counter(map(_class_of, self._others))
+        self._by_class = {_class_of(it): it for it in self._others if classes[_class_of(it)] == 1}
+        self._keys = {*self._tags.values(), *(name for it in self._records for name in it.fields)}
+        self._has_literals = any(each.literals for each in self._records)
+        self._record_by_keys = lru_cache(_KEY_SETS_MAX)(
+            lambda keys: self._record_for(dict.fromkeys(keys))
+        )
+
+    def plain(self, value: Any) -> Any:
+        member = self._by_class.get(plain_class(value))
+        if member is None:
+            if self._is_own_scalar(value):
+                return value
+            member = self._member_for(value)
+        plain = self._hooks_of(member).plain(value)
+        if member in self._wrappers:
+            return {self._wrappers[member]: plain}
+        return {self._tags[member]: None, **plain} if member in self._tags else plain
+
+    def typed(self, plain: Any) -> Any:
+        if plain.__class__ is dict or isinstance(plain, Mapping):
+            if len(plain) == 1 and (tag := next(iter(plain))) in self._wrapped:
+                return self._hooks_of(self._wrapped[tag]).typed(plain[tag])
+            if (member := self._known_record_for(plain)) is not None:
+                if tag := self._tags.get(member):
+                    plain = {name: each for name, each in plain.items() if name != tag}
+                return self._hooks_of(member).typed(plain)
+        elif self._is_own_scalar(plain):
+            return plain
+        if not self._bare:
+            raise TypeError(f"{plain!r:.100} is no value of {self._kind}")
+        return self._hooks_of(self._bare[0]).typed(plain)
+
+    def _known_record_for(self, plain: Mapping[str, Any]) -> Any:
+        """Return `_record_for`, from a cache if the answer depends only on known keys."""
+        if self._has_literals or not self._keys.issuperset(plain):
+            return self._record_for(plain)
+        return self._record_by_keys(tuple(plain))
+
+    def _record_for(self, plain: Mapping[str, Any]) -> Any:
+        """Return the class that an encoded value belongs to, or None."""
+        for member, tag in self._tags.items():
+            if tag in plain:
+                return member
+        fitting = [one for one in self._records if one.member not in self._tags and one.fits(plain)]
+        best = max(fitting, key=lambda one: len(plain.keys() & one.fields), default=None)
+        return best and best.member
+
+    def _is_own_scalar(self, value: Any) -> bool:
+        kind = type(value)
+        return kind in self._scalars or (kind in SCALARS and value in self._literals)
+
+    def _member_for(self, value: Any) -> Any:
+        """Return the first member that keeps the value, preferably of exactly its class."""
+        exact = [each for each in self._others if _class_of(each) is plain_class(value)]
+        return next((each for each in exact or self._others if self._keeps(each, value)), Any)
+
+    def _keeps(self, member: Any, value: Any) -> bool:
+        hooks = self._hooks_of(member)
+        try:
+            copy = hooks.typed(cbor2.loads(cbor2.dumps(hooks.plain(value))))
+            return difference(value, copy, DEPTH_MAX) is None
+        except Exception as error:  # noqa: BLE001 - the value is of another member
+            raise_if_local(error)
+            return False
+
+
+def _is_scalar(member: Any) -> bool:
+    """Return whether the values of a member are encoded as they are."""
+    if get_origin(member) is Literal:
+        return SCALARS.issuperset(map(type, get_args(member)))
+    return member in _SCALARS
+
+
+def _class_of(member: Any) -> Any:
+    return get_origin(member) or member
+
+
+def _is_record(member: Any) -> bool:
+    return field_names(_class_of(member)) is not None
+
+
+def _records(members: Sequence[Any]) -> list[_Record]:
+    records = []
+    for member in filter(_is_record, members):
+        defaults, hints = field_defaults(_class_of(member)), field_hints(_class_of(member))
+        literals = {
+            name: [each.value if isinstance(each, Enum) else each for each in get_args(hints[name])]
+            for name in defaults
+            if get_origin(hints.get(name)) is Literal
+        }
+        required = {name for name, default in defaults.items() if default is None}
+        records.append(_Record(member, defaults.keys(), required, literals))
+    return records

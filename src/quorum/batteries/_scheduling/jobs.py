@@ -1,0 +1,231 @@
+"""Scheduled jobs, which run once for each due time, on whichever copy of a service is alive.
+
+async with every(schedules, "0 4 * * *", send_invoices): ...
+
+Each block has a `Scheduler`, which sleeps until the job is due, and then tries to claim the run
+from `Schedules`. The blocks of one replica or client share a `Worker`.
+"""
+
+from __future__ import annotations
+
+import atexit
+import inspect
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from datetime import UTC, timedelta, tzinfo
+from functools import partial
+from logging import WARNING
+from math import inf
+from typing import Any, Final, TypeAlias, overload
+
+import trio
+
+from quorum import Client, Replica
+from quorum._log import log_event
+from quorum.batteries._lock import LEASE, check_lease
+from quorum.batteries._scheduling.adapters import open_with_asyncio_job, open_with_thread_job
+from quorum.batteries._scheduling.records import Run
+from quorum.batteries._scheduling.scheduler import JobSettings, Scheduler
+from quorum.batteries._scheduling.schedules import Schedules
+from quorum.batteries._scheduling.timetable import timetable_of
+from quorum.batteries._scheduling.worker import Worker
+from quorumkit._bridge.callers import Facade
+from quorumkit._bridge.from_asyncio import AsyncioCallers, AsyncOpening
+from quorumkit._bridge.from_threads import ThreadCallers, is_blocking
+from quorumkit._bridge.opening import Opening
+from quorumkit._tasks.nursery import background_tasks
+
+GRACE: Final = 5.0
+"""Seconds that a run gets to finish at the end of the block. Docker allows ten seconds in all."""
+
+SHUTDOWN_GAP_SECONDS: Final = 1.0
+"""Blocks that end within this time of each other share one grace period."""
+
+TrioSchedules: TypeAlias = Replica[Schedules] | Client[Schedules]
+
+_schedulers: list[Scheduler] = []
+"""One for each open block of `every` in this process."""
+
+
+@overload
+def every(
+    schedules: TrioSchedules,
+    schedule: str | timedelta | float,
+    job: Callable[[Run], Awaitable[object]],
+    *,
+    timezone: str | tzinfo = UTC,
+    name: str | None = None,
+    lease: float = LEASE,
+    timeout: float | None = None,
+    grace: float = GRACE,
+) -> AbstractAsyncContextManager[None]: ...
+@overload
+def every(
+    schedules: Facade[AsyncioCallers, TrioSchedules],
+    schedule: str | timedelta | float,
+    job: Callable[[Run], object],
+    *,
+    timezone: str | tzinfo = UTC,
+    name: str | None = None,
+    lease: float = LEASE,
+    timeout: float | None = None,
+    grace: float = GRACE,
+) -> AsyncOpening[None]: ...
+@overload
+def every(
+    schedules: Facade[ThreadCallers, TrioSchedules],
+    schedule: str | timedelta | float,
+    job: Callable[[Run], object],
+    *,
+    timezone: str | tzinfo = UTC,
+    name: str | None = None,
+    lease: float = LEASE,
+    timeout: float | None = None,
+    grace: float = GRACE,
+) -> Opening[None]: ...
+def every(
+    schedules: Any,
+    schedule: str | timedelta | float,
+    job: Any,
+    *,
+    timezone: str | tzinfo = UTC,
+    name: str | None = None,
+    lease: float = LEASE,
+    timeout: float | None = None,
+    grace: float = GRACE,
+) -> Any:
+    """Run `job(run)` once for each due time, in one of the processes that are in this block.
+
+    If that process dies during a run, another one repeats the run; see `Run`. After five
+    interrupted attempts, the run has failed. A job that raises is logged and recorded, and runs
+    again at its next time. In both cases another machine is preferred.
+
+    Runs of one job do not overlap, within the limits of the lease (see `hold`). A job that is over
+    ten seconds late, as after an outage, runs once, for the last time that it has missed.
+
+    The block begins at once. With asyncio and threads, `open()` and `close()` can take its place.
+
+    Args:
+        schedules: a replica or a client of `Schedules`, for trio, asyncio or threads.
+        schedule: a cron expression, which needs the extra `quorumkit[cron]`; or an interval, as a
+            `timedelta` or in seconds. Intervals count from 1970, so an hour is due on the hour.
+        job: takes a `Run`. For trio it is an async function, and for `quorum.blocking` a plain one.
+            For asyncio it may be either, and a plain function runs in a thread.
+        timezone: the time zone of a cron expression and of `Run.due`, such as "Europe/Berlin".
+        name: identifies the job in all processes; by default the function's module and name.
+        lease: seconds until another process takes over if this one crashes during a run.
+        timeout: seconds after which an attempt is cancelled, and the run has failed. A thread
+            notices that in `run.token.check()`, and the next run waits until it has returned.
+        grace: seconds that a run gets at the end of the block, before it is cancelled and repeated
+            elsewhere. For blocks that end one after the other, it counts from the first.
+
+    Raises:
+        ValueError: the schedule or a duration is invalid, or the job is a lambda without a `name`.
+        TypeError: the job does not take a `Run` as its only argument.
+        zoneinfo.ZoneInfoNotFoundError: there is no such time zone.
+
+    """
+    check_lease(lease)
+    _check_takes_run(job)
+    if timeout is not None and not timeout > 0:
+        raise ValueError(f"timeout is {timeout} s, must be above 0, or None for no limit")
+    timetable = timetable_of(schedule, timezone)
+    settings = JobSettings(name or _name_of(job), timetable, lease, timeout or inf, grace)
+    open_in_trio = partial(_every, settings)
+    if is_blocking(schedules):
+        return open_with_thread_job(schedules, job, open_in_trio)
+    if isinstance(schedules, Facade):
+        return open_with_asyncio_job(schedules, job, open_in_trio)
+    return open_in_trio(schedules, job)
+
+
+def _check_takes_run(job: Any) -> None:
+    """Other schedulers pass no argument. This mistake would first show when the job is due."""
+    try:
+        inspect.signature(job, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        raise TypeError(
+            f"{job!r:.100} cannot be called as `job(run)` ({error}): pass a function with one "
+            f"parameter, which gets the due time and the token"
+        ) from None
+    except ValueError:
+        pass  # Python does not know the signature of some built-in functions
+
+
+def _name_of(job: Any) -> str:
+    name = getattr(job, "__qualname__", "<lambda>")
+    if name.endswith("<lambda>"):
+        raise ValueError(f"{job!r:.100} has no name by which other processes know it: pass `name=`")
+    return f"{job.__module__}.{name}"
+
+
+@asynccontextmanager
+async def _every(
+    settings: JobSettings, schedules: TrioSchedules, job: Callable[[Run], Awaitable[object]]
+) -> AsyncIterator[None]:
+    siblings = {
+        each.name: each.worker for each in _schedulers if each.worker.schedules is schedules
+    }
+    can_share = siblings and settings.name not in siblings  # a worker has one schedule for a name
+    worker = next(iter(siblings.values())) if can_share else Worker(schedules)
+    scheduler = Scheduler(worker, settings, job)
+    if any(each.name == settings.name for each in _in_same_process(scheduler)):
+        text = (
+            "this process schedules the job %(job)s twice, and only one of the two gets each run: "
+            "give each its own `name=`"
+        )
+        log_event(WARNING, "scheduled_twice", text, job=settings.name)
+    _schedulers.append(scheduler)
+    try:
+        async with background_tasks() as nursery:
+            nursery.start_soon(worker.follow)
+            nursery.start_soon(worker.repeat, scheduler.step)
+            try:
+                with _stopping_at_exit(scheduler):
+                    yield
+            finally:
+                await _stop(scheduler)
+    finally:
+        _schedulers.remove(scheduler)
+        await scheduler.leave()
+        for other in _in_same_process(scheduler):
+            other.shutdown = scheduler.shutdown[0], trio.current_time() + SHUTDOWN_GAP_SECONDS
+
+
+def _in_same_process(scheduler: Scheduler) -> list[Scheduler]:
+    """Leave out the blocks of a forked process's parent, and those of other machines in a test."""
+    return [each for each in _schedulers if each.worker.copy == scheduler.worker.copy]
+
+
+async def _stop(scheduler: Scheduler) -> None:
+    """Give the run its grace period, which also begins for the blocks that end next.
+
+    Nested blocks end one by one, and none knows whether the others will. So their jobs go on, but
+    leave new runs to other workers if there are any.
+    """
+    since = scheduler.shutdown[0] if scheduler.is_shutting_down else trio.current_time()
+    for each in _in_same_process(scheduler):
+        each.shutdown = since, inf
+    await scheduler.stop(since)
+
+
+@contextmanager
+def _stopping_at_exit(scheduler: Scheduler) -> Iterator[None]:
+    """Let a run finish if the interpreter exits during the block, as a worker of gunicorn does.
+
+    The exit closes the client, which would interrupt the run. But `atexit` calls its functions in
+    the reverse order of their registration, so this one comes first.
+    """
+    trio_token, process = trio.lowlevel.current_trio_token(), os.getpid()
+
+    def stop() -> None:
+        if os.getpid() == process:  # a forked process has no trio thread
+            with suppress(trio.RunFinishedError, trio.Cancelled):
+                trio.from_thread.run(_stop, scheduler, trio_token=trio_token)
+
+    atexit.register(stop)
+    try:
+        yield
+    finally:
+        atexit.unregister(stop)

@@ -1,0 +1,144 @@
+"""The stored record of a scheduled job, its status, and the argument of each run."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final, Literal
+
+from attrs import define, evolve, field, frozen
+
+from quorum.batteries._lock import Token
+from quorum.batteries._scheduling.clock_vote import TOLERANCE_SECONDS, machine_of
+
+PERIODS_MAX: Final = 16
+"""The number of settled periods that a job keeps apart. All replicas must agree on it."""
+
+FORGET_SECONDS: Final = 30 * 24 * 3600.0
+"""A job that no copy has had for so long is deleted. All replicas must agree on this number."""
+
+
+@frozen
+class Run:
+    """The argument of a scheduled job. A unit test can make its own: `job(Run(due))`."""
+
+    due: datetime
+    """The time for which the job runs, with the offset of the schedule's time zone. It is the same
+    in all attempts, so it serves as an idempotency key."""
+    token: Token = field(factory=lambda: Token(1))
+    """The fencing token. It is higher in each further attempt."""
+    attempt: int = 1
+    """1 at first. A higher number means that an earlier attempt may have done any part of the work,
+    or all of it, before its copy stopped."""
+
+
+@frozen
+class RunStatus:
+    """One run of a scheduled job. All times are in UTC."""
+
+    due: datetime
+    attempt: int
+    """1 for the first run of this due time; higher if earlier ones were interrupted."""
+    copy: str
+    """The process that made the run, as `machine/process ID`."""
+    token: int
+    began: datetime
+    ended: datetime | None = None
+    outcome: Literal["running", "succeeded", "failed"] = "running"
+    """A run that was interrupted counts as running until it is repeated."""
+    error: str = ""
+    """Why the run has failed: its exception, its timeout, interruptions, or an operator."""
+
+
+@frozen
+class JobStatus:
+    """The status of one job, as `Schedules.jobs` returns it. All times are in UTC."""
+
+    schedule: str
+    next_due: datetime | None
+    """None if the last copy that had this job has stopped, for example because it was removed."""
+    last_run: RunStatus | None = None
+    last_success: datetime | None = None
+    """The end of the last run that has succeeded."""
+    successes: int = 0
+    failures: int = 0
+
+
+@define
+class JobRecord:
+    """The replicated state of one job."""
+
+    status: JobStatus
+    settled: list[tuple[datetime, datetime]] = field(factory=list)
+    """Sorted periods, including both ends, whose due times must not be begun any more.
+
+    The last due time alone would not do. If the only clock jumps a year ahead and is corrected, the
+    job would wait for a year. With periods, it goes on where it was before the jump.
+    """
+    last_held: float = 0.0
+    """The cluster time at which the job was last seen to have a worker."""
+    revision: int = 0
+    """Counts the changes. A worker's claim or plan is refused if it has read an older record."""
+    planned_at: datetime | None = None
+    """When the next due time was stored. If that is in the future, the clocks were set back."""
+    workers: dict[str, str] = field(factory=dict)
+    """The workers that have the job, with their schedules. That of the last one applies."""
+    avoided: list[str] = field(factory=list)
+    """The workers whose last attempt has not succeeded, or not yet. The latest comes last."""
+    is_requested: bool = False
+    """True from `Schedules.run_now` until that run is claimed."""
+    requested_due: datetime | None = None
+
+    @property
+    def unfinished_run(self) -> RunStatus | None:
+        """The run that is under way or was interrupted, if there is one."""
+        last = self.status.last_run
+        return last if last and last.outcome == "running" else None
+
+    def needs_plan(self, worker: str, now: datetime) -> bool:
+        """Return True if this worker must compute the next due time. Else the stored one holds."""
+        due, schedule = self.status.next_due, self.workers[worker]
+        if due is None or (due <= now and self.is_settled(due)):
+            return True
+        if self.planned_at and (self.planned_at - now).total_seconds() > 2 * TOLERANCE_SECONDS:
+            return True
+        return schedule != self.status.schedule and schedule == list(self.workers.values())[-1]
+
+    def settled_until(self, now: datetime) -> datetime | None:
+        """Return the end of the last settled period that has begun by now."""
+        latest = now + timedelta(seconds=2 * TOLERANCE_SECONDS)  # clocks that agree differ so much
+        return max((last for first, last in self.settled if first <= latest), default=None)
+
+    def is_settled(self, due: datetime) -> bool:
+        """Return True if this due time must not be begun any more."""
+        return any(first <= due <= last for first, last in self.settled)
+
+    def settle(self, since: datetime, until: datetime) -> None:
+        """Add a period, and join those that overlap. If there are too many, join the oldest."""
+        periods: list[tuple[datetime, datetime]] = []
+        for first, last in sorted([*self.settled, (since, until)]):
+            if periods and first <= periods[-1][1]:
+                periods[-1] = periods[-1][0], max(periods[-1][1], last)
+            else:
+                periods.append((first, last))
+        if len(periods) > PERIODS_MAX:
+            periods[:2] = [(periods[0][0], periods[1][1])]
+        self.settled = periods
+
+    def end_run(self, run: RunStatus) -> None:
+        """Store and count a run that has ended."""
+        status = evolve(self.status, last_run=run)
+        if run.outcome == "succeeded":
+            self.status = evolve(status, last_success=run.ended, successes=status.successes + 1)
+        else:
+            self.status = evolve(status, failures=status.failures + 1)
+
+    def rank(self, worker: str) -> int:
+        """Return 0 if no worker is preferred to this one, 1 for the next best ones, and so on."""
+        machines = {machine_of(each): place for place, each in enumerate(self.avoided, 1)}
+        processes = {each: place for place, each in enumerate(self.avoided, 1)}
+
+        def objections(each: str) -> tuple[int, int, bool]:
+            has_other_schedule = self.workers[each] != self.status.schedule
+            return machines.get(machine_of(each), 0), processes.get(each, 0), has_other_schedule
+
+        return sorted(set(map(objections, self.workers))).index(objections(worker))

@@ -1,0 +1,283 @@
+"""The loop that claims and runs one job in one worker. Each step begins with the stored record."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import partial
+from logging import ERROR, INFO, WARNING
+from math import inf
+from typing import Any, Final
+from zlib import crc32
+
+import trio
+from attrs import frozen
+
+from quorum import Indeterminate, QuorumError, Unavailable
+from quorum._log import log_event
+from quorum.batteries._lock import RELEASE_SECONDS, RETRY_SECONDS, LeaseLost, Token, hold_acquired
+from quorum.batteries._scheduling.records import JobRecord, Run, RunStatus
+from quorum.batteries._scheduling.schedules import Claim, Schedules
+from quorum.batteries._scheduling.timetable import Timetable
+from quorum.batteries._scheduling.worker import Worker
+from quorumkit._tasks.nursery import background_tasks
+
+CATCH_UP_SECONDS: Final = 10.0
+"""A job that is late by at most so much runs for each due time, so that a rollout skips none.
+A job that is later runs only for the last time that it has missed."""
+
+HEAD_START_SECONDS: Final = 2.0
+"""The time for which a worker leaves a run to each better rank; see `JobRecord.rank`."""
+
+OTHER_SCHEDULE_SECONDS: Final = 10.0
+"""A worker follows another one's schedule for so long before it asks whether that one is alive."""
+
+RANK_MAX: Final = 3
+"""Worse ranks wait no longer than this one, so that the job does not count as late."""
+
+STAGGER_SECONDS: Final = 0.05
+"""The time between the claims of equal workers, so that most of them need not be sent."""
+
+ERROR_CHARACTERS_MAX: Final = 500
+"""The length of the text that is stored for a run that has failed."""
+
+
+@frozen
+class JobSettings:
+    """The arguments of `every`. Durations are in seconds."""
+
+    name: str
+    timetable: Timetable
+    lease: float
+    timeout: float
+    grace: float
+
+
+class Scheduler:
+    """Runs one job in one worker."""
+
+    def __init__(
+        self, worker: Worker, settings: JobSettings, job: Callable[[Run], Awaitable[object]]
+    ) -> None:
+        self.worker, self.name = worker, settings.name
+        self._schedules, self._timetable = worker.schedules, settings.timetable
+        self._settings, self._job = settings, job
+        self._running = trio.Semaphore(1)
+        """Is held from before a claim until after the last command of its run."""
+        self._is_stopping = False
+        self._awaited_token = 0
+        self.shutdown = (inf, -inf)
+        """The period, on trio's clock, in which this process seems to be closing its blocks."""
+
+    @property
+    def is_shutting_down(self) -> bool:
+        """True if another block of this process is ending, or has just ended."""
+        return trio.current_time() < self.shutdown[1]
+
+    async def stop(self, since: float) -> None:
+        """Claim no further run, and wait for the present one until its grace period ends."""
+        if not self._is_stopping:
+            self._is_stopping = True
+            with trio.move_on_at(since + self._settings.grace):
+                await self._running.acquire()
+
+    async def leave(self) -> None:
+        """Say that this worker no longer has the job. If that fails, the next vote shows it."""
+        with suppress(QuorumError, TypeError, ValueError):
+            await self._send(RETRY_SECONDS, Schedules.remove_worker, self.worker.id)
+
+    async def step(self) -> None:
+        """Do what the record asks for, or wait until it changes or the job is due."""
+        worker, changed = self.worker, self.worker.next_change(self.name)
+        record = await self._schedules.read(Schedules.record, self.name)
+        now = await worker.now()
+        if not record or worker.id not in record.workers:
+            schedule = self._timetable.text
+            await self._schedules.do(Schedules.add_worker, self.name, worker.id, schedule)
+            return
+        run, due = record.unfinished_run, record.status.next_due
+        if record.needs_plan(worker.id, now):
+            await self._plan(record, now)
+        elif run and run.token != self._awaited_token and worker.is_locked(self.name):
+            self._awaited_token = run.token  # most runs end before a claim has to test their lease
+            await _wait(changed, self._settings.lease / 3)
+        elif not run and not record.is_requested and due > now:
+            await self._wait_until_due(record, changed, (due - now).total_seconds())
+        elif not await _wait(changed, self._delay(record)):
+            async with self._running:
+                pause = inf if self._is_stopping else await self._claim_and_run(record, now)
+            await _wait(changed, pause)
+
+    async def _plan(self, record: JobRecord, now: datetime) -> None:
+        schedule, stored = self._timetable.text, record.status.next_due
+        after = record.settled_until(now) or now
+        if schedule != record.status.schedule and stored and stored > now:
+            after = max(after, now)  # the past times of a changed schedule were not missed
+        due = self._timetable.first_after(after)
+        await self._schedules.do(
+            Schedules.set_next_due, self.name, record.revision, schedule, due, now
+        )
+
+    async def _wait_until_due(self, record: JobRecord, changed: trio.Event, seconds: float) -> None:
+        """If the schedule is that of another worker, keep asking whether that one is alive."""
+        worker = self.worker
+        if record.status.schedule == self._timetable.text or seconds <= OTHER_SCHEDULE_SECONDS:
+            await _wait(changed, seconds)
+        elif not await _wait(changed, OTHER_SCHEDULE_SECONDS):
+            await self._schedules.do(Schedules.call_roll, worker.id, await worker.clock())
+
+    def _delay(self, record: JobRecord) -> float:
+        """Return the seconds for which this worker leaves a run to the others."""
+        own, last = self.worker.id, record.status.last_run
+        rank = record.rank(own)
+        has_just_succeeded = last and (last.copy, last.outcome) == (self.worker.copy, "succeeded")
+        if has_just_succeeded and own not in record.avoided:
+            rank = 0  # the preferred workers may be dead
+        if self.is_shutting_down:
+            rank += 1
+        first = crc32(f"{self.name} {record.revision}".encode())  # spreads runs over the workers
+        place = (list(record.workers).index(own) - first) % len(record.workers)
+        stagger = min(place * STAGGER_SECONDS, HEAD_START_SECONDS / 4)
+        return min(rank, RANK_MAX) * HEAD_START_SECONDS + stagger
+
+    async def _claim_and_run(self, record: JobRecord, now: datetime) -> float:
+        """Return the seconds until another claim is worth trying."""
+        timetable, worker, lease = self._timetable, self.worker, self._settings.lease
+        due = stored = record.status.next_due or now
+        if (now - due).total_seconds() > CATCH_UP_SECONDS and timetable.following(due) <= now:
+            due = timetable.last_until(now)
+        clock, asked, next_due = await worker.clock(), trio.current_time(), timetable.following(due)
+        claim = Claim(worker.id, worker.copy, clock, lease, record.revision, due, next_due)
+        run, locked_for = await self._schedules.do_or_undo(
+            lambda schedules: schedules.do(Schedules.claim, self.name, claim), self._give_back
+        )
+        if run is None:
+            return float(locked_for) + RETRY_SECONDS
+        if last := record.unfinished_run:
+            text = "attempt %(attempt)s of the job %(job)s for %(due)s was interrupted on %(copy)s"
+            log_event(
+                WARNING,
+                "run_interrupted",
+                text,
+                job=self.name,
+                due=self._due(last),
+                attempt=last.attempt,
+                copy=last.copy,
+            )
+        elif run.due == due != stored:
+            text = "the job %(job)s is late since %(since)s, and runs only for %(due)s"
+            log_event(WARNING, "runs_skipped", text, job=self.name, since=str(stored), due=str(due))
+        if run.outcome == "failed":
+            self._log_failure(run, run.error)
+        else:
+            await self._run(run, asked)
+        return 0.0
+
+    async def _give_back(self, schedules: Any, result: tuple[RunStatus | None, float]) -> None:
+        if run := result[0]:
+            await schedules.do(Schedules.release, self.name, run.token)
+
+    async def _run(self, run: RunStatus, asked: float) -> None:
+        """Make an attempt. If it is cancelled, it keeps the lease until the job has returned."""
+        lease = hold_acquired(self._schedules, self.name, run.token, self._settings.lease, asked)
+        async with background_tasks() as nursery:
+            nursery.start_soon(self._warn_at_next_due_time, run)
+            try:
+                with trio.CancelScope() as attempt:
+                    async with lease as token:
+                        await self._supervise(run, token, attempt)
+            except LeaseLost as lost:
+                log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
+
+    async def _supervise(self, run: RunStatus, token: Token, attempt: trio.CancelScope) -> None:
+        """Call the job, and record its end. Its timeout and an operator can cancel the attempt."""
+        began, error = trio.current_time(), None
+        try:
+            async with background_tasks() as nursery:
+                nursery.start_soon(self._end_at_timeout, run, began, attempt)
+                nursery.start_soon(self.worker.repeat, partial(self._end_if_told, run, attempt))
+                error = await self._call_job(run, token)
+        finally:  # a thread may finish its work although its worker is stopping
+            if error is not None and not attempt.cancel_called:
+                await self._complete(run, began, error)
+
+    async def _call_job(self, run: RunStatus, token: Token) -> str:
+        """Return the job's error, or an empty text. Raise if it was interrupted."""
+        token.check()
+        text = "the job %(job)s runs for %(due)s, in attempt %(attempt)s"
+        log_event(INFO, "run_began", text, job=self.name, due=self._due(run), attempt=run.attempt)
+        try:
+            await self._job(Run(self._timetable.local(run.due), token, run.attempt))
+        except Exception as error:  # noqa: BLE001 - it is logged and recorded
+            token.check()  # without the lease, the error may only mean that the job was stopped
+            reason = repr(error)[:ERROR_CHARACTERS_MAX]
+            self._log_failure(run, reason, error)
+            return reason
+        return ""
+
+    async def _warn_at_next_due_time(self, run: RunStatus) -> None:
+        next_due = self._timetable.first_after(run.began)
+        interval = (self._timetable.first_after(next_due) - next_due).total_seconds()
+        least = min(interval, CATCH_UP_SECONDS)  # a late run may begin just before a due time
+        await trio.sleep(max((next_due - run.began).total_seconds(), least))
+        text = (
+            "the job %(job)s is due again, but still runs for %(due)s. If it hangs, end it with "
+            "`quorum jobs --end`, and give it a `timeout`"
+        )
+        log_event(WARNING, "run_overdue", text, job=self.name, due=self._due(run))
+
+    async def _end_at_timeout(
+        self, run: RunStatus, began: float, attempt: trio.CancelScope
+    ) -> None:
+        await trio.sleep(self._settings.timeout)
+        error = f"the run has exceeded its timeout of {self._settings.timeout:g} s"
+        self._log_failure(run, error)
+        attempt.cancel()
+        await self._complete(run, began, error)
+
+    async def _end_if_told(self, run: RunStatus, attempt: trio.CancelScope) -> None:
+        changed = self.worker.next_change(self.name)
+        record = await self._schedules.read(Schedules.record, self.name)
+        last = record.status.last_run if record else None
+        if last and (last.token, last.outcome) == (run.token, "failed"):
+            self._log_failure(run, last.error)
+            attempt.cancel()
+        await changed.wait()
+
+    async def _complete(self, run: RunStatus, began: float, error: str) -> None:
+        """Record the end of a run, even if cancelled: otherwise the run would be repeated."""
+        ended = run.began + timedelta(seconds=trio.current_time() - began)
+        while not await self._send(RELEASE_SECONDS, Schedules.complete, run.token, ended, error):
+            await trio.sleep(RETRY_SECONDS)
+            with suppress(Indeterminate, Unavailable):
+                await self._schedules.do(Schedules.complete, self.name, run.token, ended, error)
+                return
+
+    async def _send(self, seconds: float, command: Callable[..., None], *arguments: object) -> bool:
+        """Send a command even if cancelled. Return False if that goes on in the background."""
+        with trio.move_on_after(seconds, shield=True), suppress(Indeterminate, Unavailable):
+            await self._schedules.do_or_undo(
+                lambda schedules: schedules.do(command, self.name, *arguments), _leave_as_it_is
+            )
+            return True
+        return False
+
+    def _log_failure(self, run: RunStatus, reason: str, error: Exception | None = None) -> None:
+        text = "the job %(job)s has failed for %(due)s, and waits for its next time: %(error)s"
+        due = self._due(run)
+        log_event(ERROR, "run_failed", text, job=self.name, due=due, error=reason, exc_info=error)
+
+    def _due(self, run: RunStatus) -> str:
+        return str(self._timetable.local(run.due))
+
+
+async def _wait(event: trio.Event, seconds: float) -> bool:
+    """Return whether the event was set within so many seconds."""
+    with trio.move_on_after(seconds):
+        await event.wait()
+    return event.is_set()
+
+
+async def _leave_as_it_is(_schedules: object, _result: None) -> None:
+    """Do nothing: these commands are not undone."""

@@ -1,0 +1,1 @@
+"""Addresses, listeners and streams, and what all protocols share."""

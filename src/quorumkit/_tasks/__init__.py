@@ -1,0 +1,1 @@
+"""Background tasks, waiting, retries and leases."""

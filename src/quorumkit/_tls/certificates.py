@@ -1,0 +1,329 @@
+"""TLS contexts from certificate files that may change, and warnings before certificates expire."""
+
+from __future__ import annotations
+
+import logging
+import re
+import ssl
+import time
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from math import inf
+from os import PathLike
+from pathlib import Path
+from typing import Any, Protocol, TypeAlias
+
+import trio
+from attrs import frozen
+
+from quorumkit._durable_files import fixed_path
+from quorumkit._net.streams import Encryption, TlsStream
+from quorumkit._tls.secret import HOW_TO_GIVE
+from quorumkit._tls.tls_contexts import PrivateContext, SecretContext
+
+FilePath: TypeAlias = str | PathLike[str]
+
+HANDSHAKE_ROUNDS = 2
+"""The number of exchanges in the in-memory handshake; TLS 1.3 needs one round trip."""
+PEM_CERTIFICATE = re.compile(
+    rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----(.*?)-----END", re.DOTALL
+)
+DER_LONG_FORM, DER_SEQUENCE, DER_UTC_TIME = 0x80, 0x30, 0x17
+FIRST_UTC_YEAR = "50"
+"""Years with two digits are those from 1950 to 2049 (RFC 5280, 4.1.2.5.1)."""
+
+DAY_SECONDS = 86_400.0
+WARNING_SECONDS = 30 * DAY_SECONDS
+"""The warnings begin this long before a certificate expires."""
+LOOK_SECONDS = 5.0
+EXPIRY_METRIC = "certificate_expiry_seconds"
+EXPIRY_HELP = "Seconds until a certificate expires; negative after that."
+
+TLS_HANDSHAKE = b"\x16\x03"
+"""The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
+
+OTHER_SECRET = f"it has another secret: give both ends the same one ({HOW_TO_GIVE})"
+SECRET_HINT = f"check that both ends have the same secret ({HOW_TO_GIVE})"
+
+
+class Contexts(Protocol):
+    """The source of TLS contexts: certificate files, or a secret."""
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return the context for connections that this program makes."""
+
+    def server_context(self) -> ssl.SSLContext:
+        """Return the context for connections that this program accepts."""
+
+
+def uses_secret(connection: TlsStream | ssl.SSLObject) -> bool:
+    """Return whether the other end must hold the secret, which entitles it to any name and role."""
+    return isinstance(_ssl_object(connection).context, SecretContext)
+
+
+def _ssl_object(connection: TlsStream | ssl.SSLObject) -> ssl.SSLObject:
+    return connection.encryption.ssl_object if isinstance(connection, TlsStream) else connection
+
+
+def secret_contexts(secret: str) -> Contexts:
+    """Return the contexts for a result of `read_secret`."""
+    from quorumkit._tls.secret_keys import SecretCertificates  # noqa: PLC0415 - it needs an extra
+
+    return SecretCertificates(secret)
+
+
+@frozen
+class Expiry:
+    """The time at which the first of the certificates in a file expires."""
+
+    file: FilePath
+    time: datetime
+    is_authority: bool
+
+
+class Certificates:
+    """The certificate that a program shows, and the authority that it trusts, for mutual TLS.
+
+    Without an authority, a server asks its clients for no certificates.
+
+    The files (PEM) are read when this object is made, and again before a handshake if they have
+    changed. So a renewed certificate is used for the next connection, without a restart. If the new
+    files do not fit each other yet, the old ones stay in use, and `on_error` gets the reason.
+
+    Raises:
+        OSError, ValueError: the files cannot be used.
+
+    """
+
+    def __init__(
+        self,
+        certificate: FilePath,
+        key: FilePath,
+        authority: FilePath | None,
+        *,
+        oldest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
+        on_error: Callable[[Exception], object] = lambda _: None,
+    ) -> None:
+        self._certificate, self._key = fixed_path(certificate), fixed_path(key)
+        self._authority = None if authority is None else fixed_path(authority)
+        self._oldest = oldest
+        self._on_error = on_error
+        self._refused: object = None
+        """The state of the files when they last could not be used."""
+        self.reload()
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return the context for connections that this program makes."""
+        self._follow_changes()
+        return self._client
+
+    def server_context(self) -> ssl.SSLContext:
+        """Return the context for connections that this program accepts."""
+        self._follow_changes()
+        return self._server
+
+    def reload(self) -> None:
+        """Read the files now; after an error the old ones stay in use."""
+        state = self._state()
+        client = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        server = self._context(ssl.PROTOCOL_TLS_SERVER)
+        server.num_tickets = 0  # sessions are not resumed
+        self._expiries = tuple(
+            Expiry(file, min(_expiry_times(file)), is_authority)
+            for file, is_authority in ((self._certificate, False), (self._authority, True))
+            if file is not None
+        )
+        self._client, self._server, self._used = client, server, state
+
+    def expiries(self) -> tuple[Expiry, ...]:
+        """Return the expiry of the certificate and of the authority that are in use."""
+        self._follow_changes()
+        return self._expiries
+
+    def inspect_own(self) -> tuple[tuple[str, ...], datetime]:
+        """Return the names in our own certificate (see `certificate_names`), and when it expires.
+
+        The certificate is presented to ourselves, so `ssl.SSLError` is raised if others would not
+        accept it: it has expired, or another authority has signed it.
+        """
+        to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = self._client.wrap_bio(to_client, to_server)
+        server = self._server.wrap_bio(to_server, to_client, server_side=True)
+        for _ in range(HANDSHAKE_ROUNDS):
+            for end in (client, server):
+                with suppress(ssl.SSLWantReadError):
+                    end.do_handshake()
+        certificate: Any = client.getpeercert() or {}
+        expires = datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate["notAfter"]), UTC)
+        return certificate_names(client), expires
+
+    def _follow_changes(self) -> None:
+        state = self._state()
+        if state in (self._used, self._refused):
+            return
+        try:
+            self.reload()
+        except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
+            self._refused = state
+            self._on_error(error)
+
+    def _state(self) -> object:
+        """Return a value that changes with the files."""
+        files = filter(None, (self._certificate, self._key, self._authority))
+        try:
+            found = [Path(file).stat() for file in files]
+        except OSError:  # a file is being replaced
+            return None
+        return [(one.st_ino, one.st_size, one.st_mtime_ns) for one in found]
+
+    def _context(self, side: int) -> ssl.SSLContext:
+        context = PrivateContext(side)
+        context.minimum_version = self._oldest
+        context.check_hostname = False  # callers check the names, which are not addresses
+        # With a password, an encrypted key is an error and not a question on the terminal.
+        context.load_cert_chain(self._certificate, self._key, password="")
+        if self._authority is not None:
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.load_verify_locations(cafile=self._authority)
+        return context
+
+
+@frozen
+class CertificateWarning:
+    """A certificate that expires soon, or has expired."""
+
+    text: str
+    remedy: str
+    has_expired: bool
+
+
+class CertificateExpiry:
+    """Watches the certificates that a server or an agent uses, for its log and its metrics.
+
+    An expired certificate closes no connection. So a cluster seems healthy until a member restarts,
+    and then cannot reach any other.
+    """
+
+    def __init__(self, name: str, wall_clock: Callable[[], float] = time.time) -> None:
+        self._name = name
+        self._wall_clock = wall_clock
+        self._watched: dict[str, Certificates] = {}
+
+    def watch(self, protocol: str, certificates: Certificates) -> None:
+        """Watch the certificates of a protocol, such as `RPC` or `HTTPS`."""
+        self._watched[protocol] = certificates
+
+    def warnings(self) -> list[CertificateWarning]:
+        """Return the warnings that apply now, the most urgent one first."""
+        now, found = self._wall_clock(), []
+        for protocol, one in sorted(self._expiries(), key=lambda pair: pair[1].time):
+            left = one.time.timestamp() - now
+            if left < WARNING_SECONDS:
+                what = "authority's certificate" if one.is_authority else "certificate"
+                verb = "expires" if left > 0 else "expired"
+                when = f"{one.time:%Y-%m-%d %H:%M} UTC"
+                text = f"the {what} for {protocol} of {self._name} {verb} at {when}"
+                remedy = f"new connections fail from then on; renew {one.file}"
+                found.append(CertificateWarning(text, remedy, has_expired=left <= 0))
+        return found
+
+    async def run(self, log: Callable[[int, str], object]) -> None:
+        """Pass the level and the text of each warning to `log` when it begins, and once a day."""
+        logged: dict[CertificateWarning, float] = {}
+        while True:
+            now = trio.current_time()
+            logged = {one: logged.get(one, -inf) for one in self.warnings()}
+            for one, then in logged.items():
+                if now >= then + DAY_SECONDS:
+                    level = logging.ERROR if one.has_expired else logging.WARNING
+                    log(level, f"{one.text}: {one.remedy}")
+                    logged[one] = now
+            await trio.sleep(LOOK_SECONDS)
+
+    def samples(self) -> Iterator[tuple[float, dict[str, str]]]:
+        """Yield the value and the labels of `EXPIRY_METRIC` for each certificate."""
+        for protocol, one in self._expiries():
+            kind = "authority" if one.is_authority else "own"
+            left = one.time.timestamp() - self._wall_clock()
+            yield left, {"protocol": protocol, "certificate": kind}
+
+    def _expiries(self) -> Iterator[tuple[str, Expiry]]:
+        for protocol, certificates in self._watched.items():
+            for one in certificates.expiries():
+                yield protocol, one
+
+
+def _expiry_times(file: FilePath) -> Iterator[datetime]:
+    """Yield the field `notAfter` of each certificate in a file (RFC 5280, 4.1).
+
+    The module `ssl` decodes only the certificates that it has accepted in a handshake.
+    """
+    for text in PEM_CERTIFICATE.findall(Path(file).read_bytes()):
+        (_, certificate), *_ = _der_values(b64decode(text))
+        (_, signed), *_ = _der_values(certificate)
+        _algorithm, _issuer, validity, *_ = (
+            content for tag, content in _der_values(signed) if tag == DER_SEQUENCE
+        )
+        _, (tag, not_after) = _der_values(validity)
+        digits = not_after.decode()
+        if tag == DER_UTC_TIME:
+            digits = ("19" if digits >= FIRST_UTC_YEAR else "20") + digits
+        yield datetime.strptime(digits, "%Y%m%d%H%M%S%z")
+
+
+def _der_values(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the content of each value (X.690, 8.1); raise `ValueError` if cut off."""
+    while data:
+        (tag, size), start = data[:2], 2
+        if size >= DER_LONG_FORM:
+            start += size - DER_LONG_FORM
+            size = int.from_bytes(data[2:start])
+        yield tag, data[start : start + size]
+        data = data[start + size :]
+
+
+def certificate_names(connection: TlsStream | ssl.SSLObject) -> tuple[str, ...]:
+    """Return the subject alternative names (dNSName, URI) in the other end's certificate."""
+    certificate: Any = _ssl_object(connection).getpeercert() or {}
+    pairs = certificate.get("subjectAltName", ())
+    return tuple(name for kind, name in pairs if kind in ("DNS", "URI"))
+
+
+async def begins_with_tls(stream: trio.SocketStream) -> bool:
+    """Return whether the next bytes start a TLS handshake, without consuming them."""
+    first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
+    return bool(first) and TLS_HANDSHAKE.startswith(first)
+
+
+async def start_tls(
+    raw: trio.SocketStream,
+    contexts: Contexts,
+    failure: type[Exception],
+    *,
+    server_side: bool = False,
+) -> TlsStream:
+    """Return the encrypted stream after its handshake, or raise `failure` with the reason."""
+    context = contexts.server_context() if server_side else contexts.client_context()
+    stream = TlsStream(raw, Encryption(context, server_side=server_side))
+    try:
+        await stream.do_handshake()
+    except trio.BrokenResourceError as error:
+        cause = error.__cause__
+        if uses_secret(stream):
+            # The end that finds another secret hangs up, so the other end can only guess.
+            is_certain = isinstance(cause, ssl.SSLCertVerificationError)
+            guess = f"it broke the TLS handshake off; if this lasts, {SECRET_HINT}"
+            raise failure(OTHER_SECRET if is_certain else guess) from error
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            what = f"its certificate is not accepted: {cause.verify_message}"
+        elif not isinstance(cause, ssl.SSLError):
+            if server_side:  # the caller gave up, and knows why
+                raise
+            # Usually the other end is stopping. If it has no TLS, its own log says so.
+            raise failure("it closed the connection; if it is running, see its log") from error
+        else:
+            what = f"{cause.reason or cause}"
+        raise failure(f"no TLS with the other end: {what}") from error
+    return stream
