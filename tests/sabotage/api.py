@@ -51,6 +51,7 @@ def api_local_error_is_a_result(patch):
 
 
 @broken(
+    Procedure("do_nothing", "Exactly once"),
     Named(
         "tests/quorum/machine/test_sessions.py::test_a_repetition_gets_the_result_and_changes_nothing"
     ),
@@ -106,10 +107,11 @@ def api_versions_used_twice(patch):
 
 
 @broken(
+    Procedure("wipe_founder", "One cluster"),
     Named(
         "tests/quorum/trio/test_lost_disks.py::"
         "test_the_first_server_asks_the_addresses_that_it_knows"
-    )
+    ),
 )
 def api_bootstrap_without_a_search(patch):
     """A founder with an empty disk does not look for its cluster."""

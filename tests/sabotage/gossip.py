@@ -265,7 +265,10 @@ def metadata_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "set_meta", sabotaged)
 
 
-@broken(named("test_conflicts.py::test_a_name_used_twice_is_reported_and_the_first_owner_stays"))
+@broken(
+    Chaos("Authenticity|Transition"),
+    named("test_conflicts.py::test_a_name_used_twice_is_reported_and_the_first_owner_stays"),
+)
 def name_taken(patch: pytest.MonkeyPatch) -> None:
     """Another process takes over the name of a living member."""
 
@@ -346,13 +349,19 @@ def dead_helpers_count(patch: pytest.MonkeyPatch) -> None:
 # --- anti-entropy, reconnecting and leaving ---------------------------------------------------
 
 
-@broken(named("test_join.py::test_failed_members_are_tried_again_whatever_the_size_of_the_cluster"))
+@broken(
+    Chaos("Reconnect"),
+    named("test_join.py::test_failed_members_are_tried_again_whatever_the_size_of_the_cluster"),
+)
 def no_reconnect(patch: pytest.MonkeyPatch) -> None:
     """Failed members and seeds are not tried again: partitions never heal."""
     patch.setattr(join, "reconnect", nothing)
 
 
-@broken(named("test_anti_entropy.py::test_a_list_that_has_changed_is_no_longer_the_same"))
+@broken(
+    Chaos("Fingerprint"),
+    named("test_anti_entropy.py::test_a_list_that_has_changed_is_no_longer_the_same"),
+)
 def one_fingerprint(patch: pytest.MonkeyPatch) -> None:
     """All lists have the same fingerprint, so no difference is found."""
     patch.setattr(anti_entropy, "fingerprint", lambda *_: bytes(16))

@@ -79,7 +79,10 @@ def changes_overlap(patch):
     patch.setattr(membership, "on_members_proposed", sabotaged)
 
 
-@broken(Scenario("membership", "a_truncated_configuration_is_rolled_back"))
+@broken(
+    Seeds("Configuration", {"steps": 2000}),
+    Scenario("membership", "a_truncated_configuration_is_rolled_back"),
+)
 def configuration_kept(patch):
     """The server keeps using a configuration whose entry was truncated."""
     truncate = Log.truncate
@@ -210,7 +213,10 @@ def nothing_sent_when_compacted(patch):
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
 
 
-@broken(Scenario("snapshots", "a_snapshot_that_was_lost_is_sent_again"))
+@broken(
+    Seeds("Liveness", {"steps": 2000}),
+    Scenario("snapshots", "a_snapshot_that_was_lost_is_sent_again"),
+)
 def lost_snapshot_awaited(patch):
     """A server waits for ever for a snapshot that was lost in transit."""
     handle = snapshots.on_snapshot_sent

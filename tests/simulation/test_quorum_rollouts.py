@@ -12,3 +12,10 @@ def test_a_rollout_ends_with_equal_and_ready_servers(seed):
     outcome = run(seed)
     assert not (outcome.needed_operator and outcome.kind in ("waits", "harmless"))
     assert not (outcome.contradicted and outcome.kind == "harmless")
+
+
+@pytest.mark.long
+def test_fresh_seeds_find_nothing(fresh_seeds):
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(1):
+        test_a_rollout_ends_with_equal_and_ready_servers(seed)

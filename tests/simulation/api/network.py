@@ -117,6 +117,8 @@ class Network:
         self.listeners: dict[str, Listener] = {}
         self.streams: dict[Stream, None] = {}
         """All open ends."""
+        self.dialled: set[tuple[str, str]] = set()
+        """The source and the target of every connection attempt."""
         self._random = random
         self._cuts: list[tuple[str, str]] = []
         self._arrivals: list[tuple[int, int, Stream]] = []
@@ -152,6 +154,7 @@ class Network:
     async def dial(self, host: str, _port: int, **_: object) -> Stream:
         """Stand in for `trio.open_tcp_stream`."""
         here = HERE.get()
+        self.dialled.add((here, host))
         await trio.sleep(2 * self.ticks * TICK)
         while (here, host) in self._cuts or (host, here) in self._cuts:  # noqa: ASYNC110 - SYN again
             await trio.sleep(1.0)

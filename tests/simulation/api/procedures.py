@@ -125,6 +125,8 @@ async def found(world: World, *, grows: bool) -> None:
     if grows:
         first.founders = members_of(first.name)
         await start(world, first)
+        unasked = [name for name in NAMES[1:] if (first.name, name) not in world.network.dialled]
+        require(not unasked, "One cluster", f"{first.name} bootstrapped without asking {unasked}")
         for host in others:
             await add(world, host)
         return

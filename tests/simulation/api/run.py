@@ -27,6 +27,7 @@ from tests.simulation.api.workload import (
     ORDERS,
     Action,
     Caller,
+    add_order,
     read_orders,
     take_item,
     watch_keys,
@@ -213,6 +214,7 @@ async def _check_end(world: World, extra: str) -> None:
     for host in world.servers:
         await wait_ready(world, host)
     await world.wait_until(lambda: not world.calls, "all calls have ended")
+    await _lose_a_response(world)
     for host in world.servers:
 
         def read(replica: Any, host: Host = host) -> Awaitable[None]:
@@ -224,6 +226,19 @@ async def _check_end(world: World, extra: str) -> None:
     if extra == "leases":
         await _eventually(world, world.keys.check_watcher)
     await _eventually(world, lambda: _check_replicas(world))
+
+
+async def _lose_a_response(world: World) -> None:
+    """Force a client to retry a write that the cluster has applied. Random faults rarely do."""
+    async with world.connect("operator") as client, trio.open_nursery() as nursery:
+        caller = Caller(world, "operator", client, world.servers[0].release)
+        await caller.perform(add_order)  # opens the session
+        responses = [(name, "operator") for name in world.hosts]
+        world.network.cut(responses)
+        nursery.start_soon(caller.perform, add_order)
+        await trio.sleep(0.5)
+        world.network.disconnect("operator")
+        world.network.heal(responses)
 
 
 async def _eventually(world: World, check: Callable[[], None]) -> None:

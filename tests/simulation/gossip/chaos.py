@@ -21,13 +21,15 @@ from __future__ import annotations
 import traceback
 from collections import Counter
 from collections.abc import Callable, Mapping
+from itertools import pairwise
 from math import inf
 from random import Random
 
 from rumor._config import Config
 from rumor._core.effects import Notification
+from rumor._core.events import Received
 from rumor._core.members import LIVE
-from rumor._core.messages import Gossip, Health, Name, Peer
+from rumor._core.messages import Alive, Gossip, Health, Name, Peer
 from rumor._core.suspicion import suspicion_time
 from rumor.wire._codec import Wire, encode
 from tests.simulation.gossip.faults import ISOLATION_MAX, TOMBSTONE, Faults, draw_config
@@ -52,6 +54,8 @@ WORD = "word"
 
 BURST_MAX = 6
 """The most user events that a member sends at once."""
+
+RIVAL_ADDRESS = ("10.1.0.1", 7946)
 
 RECORDED_MAX = 500
 """Datagrams from the past that are kept to arrive again."""
@@ -248,6 +252,7 @@ class Chaos:
         self._leaving()
         self._completeness()
         self._forgetting()
+        self._rival()
 
     def _lists_are_equal(self) -> None:
         """Let a subclass check what must follow as soon as the member lists have converged."""
@@ -287,6 +292,13 @@ class Chaos:
             raise Violation("Rest", f"{busy} still have something to pass on")
         if difference := self._difference():
             raise Violation("Rest", difference)
+
+    def _rival(self) -> None:
+        """Let another process claim a living member's name; ``Authenticity`` checks that step."""
+        for host, owner in pairwise(self.world.up()):
+            held = self._list(host)[owner.name]
+            claim = Alive(held.name, RIVAL_ADDRESS, held.incarnation + 1, b"", held.run_id ^ 1)
+            self.world.tell(host, [Received(RIVAL_ADDRESS, Gossip(), (claim,))])
 
     def _accusations(self) -> Counter[tuple[str, Name]]:
         kinds = ("Suspected", "Failed", "Left")

@@ -59,6 +59,7 @@ from tests.simulation.gossip.host import Host, Mode
 from tests.simulation.gossip.invariants import Invariants, Violation
 from tests.simulation.gossip.network import Network
 from tests.simulation.gossip.record_invariants import RecordInvariants
+from tests.simulation.gossip.rules import Rules
 from tests.simulation.gossip.streams import Streams
 from tests.simulation.gossip.trace import Trace
 
@@ -111,6 +112,7 @@ class World:
         self.counts: Counter[str] = Counter()
         self.hosts: dict[Name, Host] = {}
         self.observer = Invariants(self.config)
+        self.rules = Rules(self.config)
         self.deliveries = Deliveries()
         self.records: RecordInvariants | None = None
         self.drift = 0.0
@@ -207,6 +209,7 @@ class World:
 
     def _resolve(self, host: Host, tag: int | None) -> None:
         """Resolve the seeds of a member; the answers take as long as one datagram."""
+        self.rules.tried_seeds(host.name)
         for seed in host.seeds:
             contacts = tuple((address, None) for address in self.dns.resolve(seed))
             event = SeedResolved(tag, seed_checksum(seed), contacts)
@@ -336,10 +339,11 @@ class World:
         """Check some members' whole lists, once in a period."""
         self._load = 0
         audited = min(AUDITS_MAX, len(self.hosts))
-        for name in islice(cycle(self.hosts), self._audited, self._audited + audited):
-            host = self.hosts[name]
+        hosts = [*islice(cycle(self.hosts.values()), self._audited, self._audited + audited)]
+        for host in hosts:
             if host.core is not None:
                 self.observer.audited(host, host.core.members, host.core.statistics())
+        self.rules.check(hosts)
         self._audited = (self._audited + audited) % max(1, len(self.hosts))
         self.after(self.config.probe_interval, self._audit)
 

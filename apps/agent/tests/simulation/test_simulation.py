@@ -27,6 +27,13 @@ def test_events_and_queries_keep_to_their_data_centres(datacenters: int, seed: i
     assert [] == missing
 
 
+def test_fresh_seeds_find_nothing(fresh_seeds) -> None:
+    """Each commit explores runs that no earlier one has."""
+    for seed in fresh_seeds(1):
+        report = federation.run(seed, datacenters=2, seconds=15.0, users=AgentWorkload)
+        assert [] == report.violations, f"seed {seed}"
+
+
 @pytest.mark.parametrize(("seed", "datacenters"), [(1, 1), (2, 2)])
 def test_dns_is_right_during_outages(seed: int, datacenters: int) -> None:
     """Some queries fail meanwhile, which shows that the outages are felt."""
