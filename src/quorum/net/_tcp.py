@@ -177,6 +177,8 @@ class TcpLinks(FindsCluster):
         )
         for name, address in given.items():
             self.look_for(name, address)
+        self._met: set[NodeId] = set()
+        """The peers that have been connected at least once."""
         self._unknown: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
         self._receiver: Receiver | None = None
@@ -483,11 +485,7 @@ class TcpLinks(FindsCluster):
             connection.send(self._own.frames)
         host = peer_host(stream, default="") if announced.listen else ""
         peer.opened(connection, Process(identity.server_id, announced, host))
-        text = "%(server)s is connected to %(peer)s"
-        if peer.outage.ended():
-            log_event(WARNING, "reconnected", f"{text} again", server=self.id, peer=name)
-        else:
-            log_event(INFO, "connected", text, server=self.id, peer=name)
+        self._log_connected(peer, has_cluster=bool(receiver.identity.cluster_id))
         try:
             with connection.scope:
                 while bodies := await connection.receive():
@@ -503,6 +501,21 @@ class TcpLinks(FindsCluster):
                 self._dial_if_needed(peer)
             if not peer.addresses and not peer.connections:
                 self._peers.pop(name, None)
+
+    def _log_connected(self, peer: Peer, *, has_cluster: bool) -> None:
+        """Log a new connection, but only once per peer until this server has joined a cluster.
+
+        If it listens at another member's address, the cluster keeps dialling it and hanging up.
+        Those lines would bury the warning that explains why it cannot join.
+        """
+        text = "%(server)s is connected to %(peer)s"
+        if peer.outage.ended():
+            log_event(WARNING, "reconnected", f"{text} again", server=self.id, peer=peer.name)
+        else:
+            level = INFO if has_cluster or peer.name not in self._met else DEBUG
+            log_event(level, "connected", text, server=self.id, peer=peer.name)
+        if len(self._met) < CONNECTIONS_MAX:
+            self._met.add(peer.name)
 
     async def _check_connections(self) -> None:
         """Keep connections alive, and end those that carry no data any more."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 import trio
 
@@ -154,3 +156,19 @@ def test_an_unset_variable_as_seed_founds_no_cluster():
     """An empty `join` is not the same as none."""
     with pytest.raises(quorum.ConfigError, match="join is empty"):
         load_settings(directory="data", cluster="shop", listen="127.0.0.1:7000", join="")
+
+
+@pytest.mark.long
+async def test_the_advice_for_a_server_at_a_members_address_is_not_buried(site, caplog):
+    """The others keep dialling that member, and hang up when another server answers."""
+    caplog.set_level(logging.DEBUG, logger="quorum")
+    await grow(site)
+    await site.stop("n3")
+    site.members["n4"] = site.members["n3"]
+    await start(site, "n4")
+
+    def levels():
+        return [one.levelno for one in caplog.records if "n4 is connected" in one.getMessage()]
+
+    await wait_until(lambda: len(levels()) > 4 and "To take its place" in caplog.text)
+    assert levels().count(logging.INFO) <= 2
