@@ -14,17 +14,18 @@ part of its path begins with an underscore.
 
 from warnings import warn
 
+from quorum._removed import raise_missing
 from quorumkit._lazy import lazy_names
 
 _load, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
 
 
 def __getattr__(name: str) -> object:
-    """Load a public name. Until 0.7, also accept those that have moved in 0.6, with a warning."""
+    """Load a public name. Names that moved in 0.6 still work, with a warning."""
     if name in __all__:
         return _load(name)
     for home in (_load("errors"), _load("lowlevel")):
         if name in home.__all__:
-            warn(f"quorum.{name} has moved to {home.__name__}", DeprecationWarning, stacklevel=2)
+            warn(f"quorum.{name} has moved to {home.__name__}", FutureWarning, stacklevel=2)
             return getattr(home, name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return raise_missing(__name__, name)

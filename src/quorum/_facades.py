@@ -146,10 +146,10 @@ _RECONNECTIONS: Final = PerProcess(_Reconnections)
 
 
 def missing_from_replica(replica: Any, name: str) -> Any:
-    """Explain why a replica lacks an attribute. Until 0.7, accept the former name of `look`."""
+    """Explain why a replica lacks an attribute. `peek` is a deprecated alias of `look`."""
     if name != "peek":
         return Replica.__getattr__(replica, name)  # type: ignore[attr-defined]
-    warn("`peek` is called `look` since 0.6", DeprecationWarning, stacklevel=2)
+    warn("`peek` is called `look` since 0.6", FutureWarning, stacklevel=2)
     return replica.look
 
 

@@ -26,6 +26,7 @@ from quorum._remote.client import connect as trio_connect
 from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.on_threads import ThreadDriver
 from quorum._remote.service import accept_clients
+from quorum._removed import raise_missing
 from quorum._replica.replica import Replica as TrioReplica
 from quorum._replica.replica import open_replica as trio_open_replica
 from quorum._replica.serve import serve as trio_serve
@@ -373,3 +374,6 @@ connect = opener(trio_connect, Client, make_error)
 serve = opener(trio_serve, Replica, make_error)
 open_server = opener(trio_open_server, Server, make_error)
 open_replica = opener(trio_open_replica, Replica, make_error)
+
+if not TYPE_CHECKING:
+    __getattr__ = partial(raise_missing, __name__)
