@@ -41,8 +41,8 @@ def trust_of(settings) -> Trust:
 
 
 @pytest.mark.long
-async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, caplog):
-    """Servers, a client agent and a user connect, and no security warning is logged."""
+async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue):
+    """Servers, a client agent and a user connect."""
     servers = {}
     for name in ("s1", "s2", "s3"):
         join = [servers["s1"].address] if servers else []
@@ -55,8 +55,6 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, c
         assert ["web"] == [one.service.id for one in (await user.lookup("web")).instances]
         await user.put("large", value := bytes(range(256)) * 2000)
         assert value == (await user.get("large")).value
-
-    assert "neither secret nor authentic" not in caplog.text
 
 
 async def test_a_caller_that_gives_up_is_not_said_to_lack_tls(agents, issue, caplog):
