@@ -15,6 +15,8 @@ from quorumkit._bridge.user_functions import in_thread as in_thread
 from quorumkit._bridge.user_functions import is_async as is_async
 from quorumkit._collector import short_collections as short_collections
 from quorumkit._durable_files import write_durably as write_durably
+from quorumkit._error_codes import ErrorCode as ErrorCode
+from quorumkit._error_codes import code_of as code_of
 from quorumkit._errors import first_error as first_error
 from quorumkit._errors import reason_of as reason_of
 from quorumkit._event_log import log_event as log_event

@@ -12,12 +12,12 @@ from typing import Any, Final, TypeAlias
 
 from attrs import evolve
 
-from catalog._callers import ANY_WRITE
 from catalog._registry.indexes import Indexes
 from catalog._registry.services.part import Services
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.steps import DestroySession, ReadNode, RegisterNode, Step
 from catalog._registry.transactions import Outcome, StepOutcome, Transactions
+from quorumkit._error_codes import ErrorCode, code_of
 
 Read: TypeAlias = Callable[..., Awaitable[Any]]
 """See `Servers.read`."""
@@ -25,8 +25,7 @@ Read: TypeAlias = Callable[..., Awaitable[Any]]
 
 def is_no_op(denial: Exception) -> bool:
     """Return whether the servers denied a command only because the caller lacks `ANY_WRITE`."""
-    # The first match names the resource. A later one could be part of a key.
-    return str(denial).partition(" lacks permission ")[2].startswith(str(ANY_WRITE))
+    return code_of(denial) == ErrorCode.NO_OP
 
 
 async def _latest_index(read: Read, *_args: object, **_kwargs: object) -> int:

@@ -9,7 +9,6 @@ method, adds the options of Consul's reads, and says what is wrong if no server 
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
 from copy import copy as copy_of
@@ -35,8 +34,6 @@ from catalog._servers.route import Handle, Route
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import (
     DISABLED,
-    IN_PRIMARY,
-    NO_TOKEN,
     AccessDisabled,
     CallRefused,
     CatalogError,
@@ -48,6 +45,7 @@ from catalog.errors import (
     TokenNotFound,
     Unavailable,
 )
+from quorumkit._error_codes import ErrorCode, code_and_argument, code_of, with_code
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -73,12 +71,6 @@ COPY_SECONDS: Final = 5.0
 COPY_POLL_SECONDS: Final = 0.02
 PARTS_MAX: Final = 1024
 """The handles that a route keeps, each for one method and one token."""
-
-NOT_IN_THEIR_CLASS: Final = re.compile(
-    r" has no (method|command) | is new in this release| runs a release (without|that cannot) "
-)
-"""Finds the errors by which `quorum` says that the servers' class lacks something. They are plain
-`TypeError`s and `ValueError`s, like those of a bug, so only their texts tell them apart."""
 
 
 @frozen
@@ -400,8 +392,8 @@ def _was_paused(error: Exception, handle: Any, route: Route) -> bool:
 
 def _primary_in(error: Exception, servers: Servers) -> Servers | None:
     """Return the servers that manage the tokens, if those of a secondary data centre refuse to."""
-    before, _, primary = str(error).partition(IN_PRIMARY)
-    if before or not primary or servers.is_redirected:
+    code, primary = code_and_argument(error)
+    if code != ErrorCode.IN_PRIMARY or servers.is_redirected:
         return None
     return evolve(servers, datacenter=primary, is_redirected=True)
 
@@ -418,14 +410,17 @@ async def _explained(error: Exception, route: Route, *, writes: bool) -> Excepti
 
 def _raise_if_lacking(error: Exception) -> None:
     """Raise `ProtocolError` if the servers lack a method, so that callers need not catch bugs."""
-    if not isinstance(error, CatalogError) and NOT_IN_THEIR_CLASS.search(str(error)):
+    if code_of(error) in (ErrorCode.UNKNOWN_METHOD, ErrorCode.NOT_UPGRADED):
         raise ProtocolError(str(error)) from error
 
 
 def _denial(error: Exception) -> Exception:
-    if str(error) == DISABLED:
+    code, argument = code_and_argument(error)
+    if code == ErrorCode.ACCESS_DISABLED:
         return AccessDisabled(DISABLED)
-    return (TokenNotFound if str(error).endswith(NO_TOKEN) else PermissionDenied)(str(error))
+    if code == ErrorCode.UNKNOWN_TOKEN or isinstance(error, TokenNotFound):
+        return TokenNotFound(str(error))
+    return with_code(PermissionDenied(str(error)), code, argument)
 
 
 def _has_method(registry_type: type, qualified_name: str) -> bool:

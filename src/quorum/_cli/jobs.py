@@ -21,6 +21,7 @@ from quorum._cli.options import add_client, open_client
 from quorum.batteries._scheduling.records import JobStatus
 from quorum.batteries._scheduling.schedules import Schedules
 from quorum.errors import QuorumError
+from quorumkit._error_codes import ErrorCode, code_of
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -48,7 +49,7 @@ def run(options: Namespace) -> int:
         answer = trio.run(_ask, options)
     except (QuorumError, TypeError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
-        if "has no method" in str(error) or "has no command" in str(error):
+        if code_of(error) == ErrorCode.UNKNOWN_METHOD:
             sys.stderr.write("Say with --field which field of your class has the `Schedules`.\n")
         return 1
     sys.stdout.write(answer)

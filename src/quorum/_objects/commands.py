@@ -64,6 +64,7 @@ from quorum._values.translation import (
 from quorum._values.tuples import TUPLE_ENCODERS, dumps_with_tuples, loads_with_tuples
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorumkit._caching import cached_property
+from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._functions import Binder, is_deferred, signature_of
 
 P = ParamSpec("P")
@@ -94,6 +95,10 @@ _MARK: Final = "__quorum_command__"
 
 class NotUpgraded(ValueError):
     """A call uses something that the active release lacks, as far as this server knows."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message)
+        with_code(self, ErrorCode.NOT_UPGRADED)
 
 
 class CommandMethod:

@@ -108,6 +108,7 @@ from quorumkit._behaviours import (
     OLDEST_LIBRARY_VERSION,
     run_at_library_version,
 )
+from quorumkit._error_codes import ErrorCode, with_code
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -356,7 +357,8 @@ class Replicated(StateMachine, Generic[S]):
             text = f"{kind} has no command {name!r:.100}"
             if fields:
                 text += f", but a field has: use `part(lambda it: it.{'.'.join(fields[0])})`"
-            raise TypeError(f"{text}. If a new release adds it, all servers must run that first")
+            text += ". If a new release adds it, all servers must run that first"
+            raise with_code(TypeError(text), ErrorCode.UNKNOWN_METHOD)
         return self._commands[name][:2]
 
     @property

@@ -11,6 +11,7 @@ from quorum._objects.commands import CommandMethod, Path, marked
 from quorum._objects.migrations import is_migration
 from quorum._objects.replicated_object import Replicated, part_of
 from quorum.errors import MachineTooOld
+from quorumkit._error_codes import ErrorCode, with_code
 
 CACHED_MAX = 1024
 """The number of methods whose converters are cached."""
@@ -84,5 +85,6 @@ def find_query(machine: Replicated[Any], name: str) -> tuple[Path, CommandMethod
     path, state = tuple(fields), machine.state
     query = getattr(type(part_of(state, path)), method, None) if path in machine.paths else None
     if query is None:
-        raise MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
+        error = MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
+        raise with_code(error, ErrorCode.UNKNOWN_METHOD)
     return path, describe_query(machine.state_type, path, query)

@@ -3,7 +3,8 @@
     request  [number, operation, argument, ...]
     reply    [number, None, result]  or  [number, name of the error, its text]
 
-The reply for `CommandFailed` has its details as a fourth value.
+The reply for `CommandFailed` has its details as a fourth value. Since version 4, all other errors
+end with a code and its argument (`quorumkit._error_codes`), both of which may be empty.
 
 A batch of calls is answered by a list of `[position, answer]`. Some of these may come before the
 reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a reply but without the
@@ -43,6 +44,7 @@ from quorum import errors
 from quorum._objects.failures import details_for_client
 from quorum.net._client_port import BODY_BYTES_MAX
 from quorum.net._framing import frame
+from quorumkit._error_codes import ErrorCode, code_and_argument, with_code, with_code_from_message
 from quorumkit._errors import reason_of
 from quorumkit._net.strict_cbor import STRICT
 from quorumkit._net.versions import Versions, negotiate
@@ -51,6 +53,9 @@ VERSIONS: Final = Versions(3, 4)
 
 PATCHES_SINCE: Final = 4
 """The first version in which a watch or a read may be answered by a patch."""
+
+CODES_SINCE: Final = 4
+"""The first version in which errors carry a code."""
 
 WITH_BASE: Final = b"\x1e"
 """Begins a call of a read that accepts a patch. It is invalid CBOR, so no other call begins so."""
@@ -100,10 +105,11 @@ def pack(*fields: object) -> bytes:
     """Return the frame of a message; raise ValueError if it is too large."""
     body = cbor2.dumps(fields)
     if len(body) > BODY_BYTES_MAX:
-        raise ValueError(
+        error = ValueError(
             f"the request or its reply cannot be sent, it takes more than {BODY_BYTES_MAX} bytes: "
             f"write or read smaller parts"
         )
+        raise with_code(error, ErrorCode.TOO_LARGE)
     return frame(body)
 
 
@@ -119,12 +125,12 @@ def unpack(body: bytes) -> list[Any]:
     raise errors.ProtocolError("a message has no valid number; its sender may need an upgrade")
 
 
-def pack_error(number: int, error: Exception) -> bytes:
+def pack_error(number: int, error: Exception, version: int = VERSIONS.oldest) -> bytes:
     """Return the reply to a request that failed."""
-    return pack(number, *fields_of(error))
+    return pack(number, *fields_of(error, version))
 
 
-def fields_of(error: Exception) -> list[Any]:
+def fields_of(error: Exception, version: int) -> list[Any]:
     """Encode an error. Unknown classes become `Indeterminate`, because the outcome is unknown."""
     if isinstance(error, errors.ServerRemoved):
         error = errors.Unavailable(reason_of(error))
@@ -132,7 +138,8 @@ def fields_of(error: Exception) -> list[Any]:
     text = reason_of(error)[:4096].encode(errors="replace").decode()
     if isinstance(error, errors.CommandFailed):
         return ["CommandFailed", text, details_for_client(error)]
-    return [next(names, "Indeterminate"), text]
+    code = code_and_argument(error) if version >= CODES_SINCE else ()
+    return [next(names, "Indeterminate"), text, *code]
 
 
 def result_of(reply: list[Any]) -> Any:
@@ -157,8 +164,10 @@ def _error_of(fields: object) -> Exception:
     match fields:
         case ["CommandFailed", str(text), bytes(details)]:
             return errors.CommandFailed(text, details=details)
+        case [str(name), str(text), str(code), str(argument)] if name in _ERRORS:
+            return with_code(_ERRORS[name](text), code, argument)
         case [str(name), str(text)] if name in _ERRORS:
-            return _ERRORS[name](text)
+            return with_code_from_message(_ERRORS[name](text))
         case _:
             return errors.Indeterminate("the reply is malformed")
 

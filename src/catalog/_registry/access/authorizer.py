@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import Factory, define, field
 
-from catalog._callers import READ, Access, Caller, Need
+from catalog._callers import ANY_WRITE, READ, Access, Caller, Need
 from catalog._log import log_event
 from catalog._registry.access.audit import Audit, Request
 from catalog._registry.access.filtering import visible
@@ -20,6 +20,7 @@ from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import ANONYMOUS, Bearer
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import PermissionDenied
+from quorumkit._error_codes import ErrorCode, with_code
 
 COMPILED_MAX: Final = 10_000
 """Tokens whose compiled permissions are remembered."""
@@ -79,7 +80,8 @@ class CheckedCaller(Caller):
         # In report-only mode, a permission that is not enforced must not mask one that is.
         if enforced := self.missing(filter(self._enforces, wanted)):
             end = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
-            raise PermissionDenied(f"Permission denied: {self._lacks(enforced)}{end}")
+            denial = PermissionDenied(f"Permission denied: {self._lacks(enforced)}{end}")
+            raise with_code(denial, ErrorCode.NO_OP) if enforced == ANY_WRITE else denial
         if self._report is not None:
             self._report(self._lacks(need))
 

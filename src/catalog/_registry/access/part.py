@@ -41,6 +41,7 @@ from catalog._unchecked import evolve_unchecked
 from catalog.errors import DISABLED, IN_PRIMARY, NO_TOKEN, PermissionDenied, Refusal, Refused
 from quorum.batteries import Table
 from quorumkit._behaviours import COPIED_TOKENS_CAN_CHANGE, RESTORES_KEEP_PROTECTION
+from quorumkit._error_codes import ErrorCode, with_code
 
 Named = TypeVar("Named", Policy, AccessRole)
 
@@ -311,12 +312,13 @@ class Tokens:
         if (mode := self._mode_to_check()) is None:
             turns_on = call.method is Tokens.set_enforcement and _TURNED_OFF in self.modes
             if is_about_tokens and not turns_on:
-                raise PermissionDenied(DISABLED)
+                raise with_code(PermissionDenied(DISABLED), ErrorCode.ACCESS_DISABLED)
             return
         if is_about_tokens and mode.primary and call.method not in _ANSWERED_BY_SECONDARIES:
             if call.method is Tokens.set_token and call.arguments["token"].local:
                 raise PermissionDenied(f"local tokens exist only in {mode.primary}")
-            raise PermissionDenied(f"{IN_PRIMARY}{mode.primary}")
+            denial = PermissionDenied(f"{IN_PRIMARY}{mode.primary}")
+            raise with_code(denial, ErrorCode.IN_PRIMARY, mode.primary)
         request = _request_of(call)
         checked = self._identify(call.caller, mode, request)
         # Agents resolve tokens for the calls that they answer, and log those calls themselves.
@@ -419,11 +421,13 @@ class Tokens:
     def _not_found(self) -> PermissionDenied:
         """Return the error for an unknown token, in Consul's words."""
         if "" in self.bootstraps or self.modes[""].primary:
-            return PermissionDenied(NO_TOKEN)
-        return PermissionDenied(
-            "ACL system must be bootstrapped before making any requests that require "
-            f"authorization: {NO_TOKEN}"
-        )
+            text = NO_TOKEN
+        else:
+            text = (
+                "ACL system must be bootstrapped before making any requests that require "
+                f"authorization: {NO_TOKEN}"
+            )
+        return with_code(PermissionDenied(text), ErrorCode.UNKNOWN_TOKEN)
 
 
 _ANSWERED_BY_SECONDARIES: Final = (Tokens.resolve, Tokens.set_enforcement, Tokens.accept_primary)

@@ -54,6 +54,7 @@ from quorum.errors import (
 )
 from quorum.net._tls import BaseTls
 from quorumkit._dialler.policy import DialError
+from quorumkit._error_codes import code_of, with_code
 from quorumkit._errors import reason_of
 from quorumkit._net.addresses import Address
 
@@ -368,7 +369,7 @@ class ClientCore:
         if isinstance(error, MachineTooOld):
             request.too_old |= {connection.server}
             if request.too_old.issuperset(self._cluster.names):
-                error = TypeError(reason_of(error))
+                error = with_code(TypeError(reason_of(error)), code_of(error))
         if isinstance(error, Overloaded):  # the other servers would say the same
             request.pauses = request.pauses or pauses(self._random)
             request.paused_until = now + next(request.pauses)

@@ -15,13 +15,13 @@ from typing import Any, Final
 
 from attrs import asdict
 
-from catalog import CatalogError
 from catalog.parts import TableListing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import CONTROL, Table, print_json, print_text
 from catalog_agent.cli.parameters import Count
 from catalog_agent.exit_status import USAGE, Failure
 from catalog_agent.table_rows import read_rows, watch_rows
+from quorumkit import ErrorCode, code_of
 
 CELL_LENGTH_MAX: Final = 60
 """Longer values are cut, except with `--json`."""
@@ -92,8 +92,8 @@ async def _updates(results: AsyncIterator[dict[str, Any]]) -> AsyncGenerator[dic
 def _advising_where() -> Iterator[None]:
     try:
         yield
-    except (CatalogError, ValueError) as error:
-        if "it takes more than" not in str(error):
+    except ValueError as error:
+        if code_of(error) != ErrorCode.TOO_LARGE:
             raise
         raise Failure(
             "the rows are too large for one answer: select fewer with --where FIELD=VALUE; "

@@ -1,0 +1,74 @@
+"""Codes that distinguish errors of the same class, so that no caller has to parse a message.
+
+    raise with_code(TypeError("Shop has no command 'sell'"), ErrorCode.UNKNOWN_METHOD)
+
+The client protocol carries the code along with the error. A 0.6 server sends none, so its client
+derives the code from the message. A 0.6 client matches on the same messages, which therefore must
+not change yet; `tests/compatibility/test_error_codes.py` freezes them.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+from typing import Final, TypeVar
+
+E = TypeVar("E", bound=BaseException)
+
+
+class ErrorCode(StrEnum):
+    """The cause of an error, where its class is not specific enough. The values never change."""
+
+    UNKNOWN_METHOD = "unknown-method"
+    """The servers' class has no such command or query."""
+    NOT_UPGRADED = "not-upgraded"
+    """The call needs a release that some servers do not run yet."""
+    TOO_LARGE = "too-large"
+    """The request or its response exceeds the size limit of a message."""
+    UNKNOWN_TOKEN = "unknown-token"  # noqa: S105 - not a password
+    """The caller's token does not exist or has expired."""
+    ACCESS_DISABLED = "access-disabled"
+    """The call concerns tokens, but access control is off."""
+    IN_PRIMARY = "in-primary"
+    """Only the primary data centre accepts the call. The code's argument is its name."""
+    NO_OP = "no-op"
+    """The command would change nothing, and its caller has no write permission at all."""
+
+
+_ATTRIBUTE: Final = "__error_code__"
+"""If a command raises an error, its attributes become replicated state, except for dunder names."""
+
+_MESSAGES_OF_0_6: Final = (
+    ("Denied", ErrorCode.IN_PRIMARY, "^tokens, .* are managed in the data centre (.+)"),
+    ("Denied", ErrorCode.ACCESS_DISABLED, "^ACL support disabled$"),
+    ("Denied", ErrorCode.UNKNOWN_TOKEN, "ACL not found$"),
+    ("MachineTooOld", ErrorCode.UNKNOWN_METHOD, " has no method "),
+    ("TypeError", ErrorCode.UNKNOWN_METHOD, " has no command "),
+    ("ValueError", ErrorCode.NOT_UPGRADED, " is new in this release"),
+    ("ValueError", ErrorCode.NOT_UPGRADED, " runs a release (?:without|that cannot) "),
+    ("ValueError", ErrorCode.TOO_LARGE, "it takes more than"),
+)
+
+
+def with_code(error: E, code: str, argument: str = "") -> E:
+    """Attach a code to an error and return the error."""
+    setattr(error, _ATTRIBUTE, (str(code), argument))
+    return error
+
+
+def code_of(error: BaseException) -> str:
+    """Return the `ErrorCode` of an error, or an empty string if it has none."""
+    return code_and_argument(error)[0]
+
+
+def code_and_argument(error: BaseException) -> tuple[str, str]:
+    """Return the values that `with_code` attached, or two empty strings."""
+    return getattr(error, _ATTRIBUTE, ("", ""))
+
+
+def with_code_from_message(error: E) -> E:
+    """Attach the code that the message of a 0.6 server implies, if any, and return the error."""
+    for kind, code, pattern in _MESSAGES_OF_0_6:
+        if type(error).__name__ == kind and (match := re.search(pattern, str(error))):
+            return with_code(error, code, *match.groups())
+    return error
