@@ -75,6 +75,10 @@ CLIENT = [
     [2, "look", bytes(protocol.READ_ID_BYTES), [b"query"]],
     [2, "watch", b"query", b"", False, bytes(protocol.READ_ID_BYTES)],
     [2, "Unavailable", "no leader"],
+    # Since version 4:
+    [0, "hello", 3, 4],
+    [2, "watch", b"query", b"", False, bytes(protocol.READ_ID_BYTES), 1, "place"],
+    [2, "Denied", "ask the primary", "in-primary", "dc1"],
 ]
 
 READY = call_of(AgentStatus.ready, ("s1",), {}, "token", "dc2")
@@ -85,6 +89,7 @@ CATALOG = [
     channel.Frame(channel.FAILURE, 2, "no-leader", b"nobody leads"),
     channel.Frame(channel.CANCEL, 3),
     channel.Frame(channel.PING, 4),
+    Hello("blue", "s1", "5d41402abc4b2a76", "registry", "dc2", Versions(4, 5)).to_frame(),
 ]
 
 GOSSIP_WIRE = Wire("blue", "b")

@@ -99,9 +99,10 @@ async def test_a_server_of_0_5_is_refused_with_the_way_to_move_in(tmp_path):
     assert before == files_in(release)
 
 
-async def test_a_registry_continues_from_a_snapshot_and_a_journal(tmp_path):
+@pytest.mark.parametrize("version", ["0.6", "0.7"])
+async def test_a_registry_continues_from_a_snapshot_and_a_journal(tmp_path, version):
     """It has its keys, and the lock is still held."""
-    async with catalog.open_catalog(settings_of(unpacked("0.6", tmp_path), "s1")) as server:
+    async with catalog.open_catalog(settings_of(unpacked(version, tmp_path), "s1")) as server:
         await server.wait_leader()
         before, after, lock = [await server.get(key) for key in ("before", "after", "lock")]
 
