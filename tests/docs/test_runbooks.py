@@ -32,9 +32,9 @@ STORIES = {
         "Restart all servers",
         "Add a server",
         "Remove a server",
-        "A majority is lost for good",
+        "Permanent quorum loss",
     ),
-    "a bad disk": ("A disk is lost, or damaged", "Replicas differ"),
+    "a bad disk": ("A disk is lost or damaged", "Replicas differ"),
     "wrong data": ("Back up", "Restore a backup", "Rebuild the cluster"),
 }
 """Runbooks that are followed one after the other, by three servers that are healthy at the
@@ -132,7 +132,7 @@ def cause_incident(deployment: Deployment, title: str) -> None:
     """Cause the incident that a runbook handles."""
     library = deployment.home / "lib"
     match title:
-        case "A disk is lost, or damaged":
+        case "A disk is lost or damaged":
             deployment.run("systemctl stop kv@n3")
             journal = min((library / "n3").glob("journal-*"))
             data = bytearray(journal.read_bytes())
@@ -140,7 +140,7 @@ def cause_incident(deployment: Deployment, title: str) -> None:
             journal.write_bytes(data)
         case "Restore a backup":
             deployment.ask("1", "DELETE")
-        case "A majority is lost for good":
+        case "Permanent quorum loss":
             deployment.cut_power("kv@n1", "kv@n2", "kv@n3")
             for name in ("n1", "n2"):
                 shutil.rmtree(library / name)
