@@ -58,6 +58,14 @@ def unapplied_commits_trusted(patch):
     patch.setattr(clean_stop, "_answers_alone", lambda _: True)
 
 
+@broken(Named(EDITED + "test_a_changed_setting_is_noticed_after_all_servers_were_killed"))
+def digest_deferred_past_the_next_write(patch):
+    """A leader takes no digest during a burst of writes."""
+    patch.setattr(
+        "quorum._trio.applier.Applier._begin_change", lambda it: setattr(it, "is_settled", False)
+    )
+
+
 @broken(Named(EDITED + "test_a_change_outside_the_code_is_noticed"))
 def only_the_code_compared(patch):
     """A server trusts its replay whenever the checksums of its commands are the same."""

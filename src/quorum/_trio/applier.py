@@ -151,7 +151,7 @@ class Applier:
             return ()
 
     def _apply_at_once(self, entries: Entries) -> Sequence[EntriesApplied]:
-        self.is_settled = False
+        self._begin_change()
         if self._host.thread is None:
             results = self._results(entries)
         else:
@@ -332,9 +332,14 @@ class Applier:
             await self._apply(entries)
 
     async def _apply(self, entries: Entries) -> None:
-        self.is_settled = False
+        self._begin_change()
         apply = partial(self._apply_in_place, entries)
         self._report(entries, await self._host.call(apply, is_awaited=self._is_awaited))
+
+    def _begin_change(self) -> None:
+        if self._recorder is not None:
+            self._recorder.take_deferred_digest()
+        self.is_settled = False
 
     def _apply_in_place(self, entries: Entries) -> Sequence[Any]:
         """Apply entries, and update `host.index`. Call this in the thread of the state machine."""
@@ -350,7 +355,7 @@ class Applier:
         if self._digests is not None:
             self._digests.applied(entries, results)
         if self._recorder is not None:
-            self._recorder.applied(entries)
+            self._recorder.applied(entries, is_awaited=self._is_awaited)
         if self._host.observer is not None:
             self._host.observer.applied(self._machine, entries, results)
         self._pending.applied(entries, results)
@@ -454,7 +459,8 @@ class Applier:
             await self._recorder.begin()
 
     async def _restore(self, mark: SnapshotMark) -> None:
-        is_on_disk, self.is_settled = self._host.directory is not None, False
+        self._begin_change()
+        is_on_disk = self._host.directory is not None
         await self._resume_version(mark)
         try:
             snapshot = await self._storage.open_snapshot(mark)

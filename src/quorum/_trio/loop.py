@@ -170,9 +170,7 @@ class Loop:
                 host, offloader, self.inbox, every=check, is_needed=self._needs_digests
             )
             if code is not None:
-                server_id = self.core.identity.server_id
-                self.recorder = Recorder(code, storage, digests, server_id, self.core.last_agreed)
-                self.recorder.difference = self.core.statistics().difference
+                self.recorder = Recorder(code, storage, digests, self.core)
                 digests.on_digest = self.recorder.digested
         self.snapshots = SnapshotTaker(
             host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
@@ -225,6 +223,7 @@ class Loop:
         nursery.start_soon(self.supervise, self._search)
         if self.recorder is not None:
             nursery.start_soon(self.supervise, self.recorder.keep_synced)
+            nursery.start_soon(self.supervise, self.recorder.digest_after_answers)
 
     def shield(self, *, is_on: bool) -> None:
         """Protect all tasks of the loop from cancellation, or end that protection.

@@ -2,20 +2,25 @@
 
 The record is written before any caller gets a result. It has a checksum of the results, but that
 alone proves little, because many commands return None. So the record also has a digest of the
-state. While the state is small and writes are few, that digest is taken before each answer.
-Otherwise the record gets the digests that the `DigestTaker` takes about a second after a write.
+state. While the state is small and writes are few, every write gets a digest. Otherwise the record
+gets the digests that the `DigestTaker` takes about a second after a write.
+
+A single server takes the digest before it answers. In a cluster, a server answers first: an earlier
+digest would protect nothing, because after a crash the next leader may be a follower that has not
+applied the write yet. But the digest is never put off past the next write. Only digests reveal a
+changed setting or library, so a whole burst of writes could otherwise be rewritten silently.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from logging import WARNING
 from typing import Final
 
 import trio
 
-from quorum._core.messages import Digest, Entries, Index, Kind, ServerId, SnapshotMark, Term
+from quorum._core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
+from quorum._core.raft import Raft
 from quorum._core.state import Difference
 from quorum._log import log_event
 from quorum._machine.command_code import CommandCode
@@ -25,7 +30,7 @@ from quorum.storage._applied_record import AppliedRecord, pack_progress, pack_re
 
 BUDGET_BYTES_MAX: Final = 1 << 20
 BUDGET_BYTES_PER_MILLISECOND: Final = 256
-"""A token bucket limits the digests that are taken before answers: its size, and its refill rate.
+"""A token bucket limits the digests of individual writes: its size, and its refill rate.
 
 Each digest takes as many tokens as it hashes bytes. The rate amounts to about 2 % of a processor.
 It counts cluster time instead of real time, which keeps simulations deterministic.
@@ -33,6 +38,9 @@ It counts cluster time instead of real time, which keeps simulations determinist
 
 DIGEST_COST_BYTES: Final = 4096
 """The cost of each digest in addition to its bytes."""
+
+DEFERRAL_SECONDS: Final = 0.001
+"""The head start of an answer over its digest; well below the default `Config.commit_delay`."""
 
 SYNC_SECONDS: Final = 0.5
 """The least time between two syncs of the record."""
@@ -54,22 +62,18 @@ class Recorder:
     """Keeps the `AppliedRecord` of one server up to date."""
 
     def __init__(
-        self,
-        code: CommandCode,
-        storage: Storage,
-        digests: DigestTaker,
-        server_id: ServerId,
-        last_agreed: Callable[[], Index],
+        self, code: CommandCode, storage: Storage, digests: DigestTaker, core: Raft
     ) -> None:
         self.code = code
         self.has_own_code = bool(code.identity)
         """False if all commands are those of the library, which the application cannot edit."""
-        self.difference: Difference | None = None
+        self.difference: Difference | None = core.statistics().difference
         """The finding, while this server is outvoted or tied."""
         self.is_recording = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
-        self._digests, self._server_id = digests, server_id
-        self._last_agreed = last_agreed
+        self._digests, self._core = digests, core
+        self._server_id = core.identity.server_id
+        self._digest_deferred = trio.Event()
         self._storage = storage
         self._snapshots: deque[Digest] = deque(maxlen=2)
         """The checksums of results at the two newest snapshots. A replay begins at one of them."""
@@ -122,8 +126,8 @@ class Recorder:
             self._warn(error)
         self.write(led_term=led_term)  # entries may have been applied meanwhile
 
-    def applied(self, entries: Entries) -> None:
-        """Record a run of entries. Call this before their callers get the results."""
+    def applied(self, entries: Entries, *, is_awaited: bool) -> None:
+        """Record a run of entries. Call this before their callers, if any, get the results."""
         self._term = entries.terms[-1]
         if not CHANGES_STATE.isdisjoint(entries.kinds):
             self._changed = entries.last
@@ -138,8 +142,28 @@ class Recorder:
             refill = max(0, elapsed) * BUDGET_BYTES_PER_MILLISECOND
             self._budget = min(self._budget + refill, BUDGET_BYTES_MAX)
             if self._budget > 0:
-                self._take_digest()
+                if is_awaited and len(self._core.statistics().members.voters) > 1:
+                    self._digest_deferred.set()
+                else:
+                    self._take_digest()
         self.write()
+
+    def take_deferred_digest(self) -> None:
+        """Take the digest that `applied` deferred, if any. Call this before the state changes."""
+        if self._digest_deferred.is_set():
+            self._digest_deferred = trio.Event()
+            if self.is_recording and self.needs_digest:
+                self._take_digest()
+                self.write()
+
+    async def digest_after_answers(self) -> None:
+        """Take each deferred digest once its answers have had time to leave."""
+        while True:
+            deferred = self._digest_deferred
+            await deferred.wait()
+            await trio.sleep(DEFERRAL_SECONDS)
+            if deferred is self._digest_deferred:  # otherwise the next write has come first
+                self.take_deferred_digest()
 
     async def keep_synced(self) -> None:
         """Sync the digests that follow the application's calls, so that they survive a power cut.
@@ -182,7 +206,7 @@ class Recorder:
         digests = (*self._snapshots, *states, self._digests.position())
         is_outvoted, agreed = (
             bool(self.difference and self.difference.outvoted),
-            self._last_agreed(),
+            self._core.last_agreed(),
         )
         return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted, agreed=agreed)
 

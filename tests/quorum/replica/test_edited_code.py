@@ -18,14 +18,14 @@ from quorum._trio.server import handing_over, loop_of, simulate_crash
 from quorum.batteries import Counter
 from quorum.errors import MachineFailed, StateDiffers
 from quorum.health import NOT_COMPARED, check
-from quorum.lowlevel import JournalStorage, Members, MemoryStorage, Replicated
+from quorum.lowlevel import JournalStorage, Members, MemoryStorage, Replicated, open_replica
 from quorum.metrics import ServerCollector
 from quorum.testing import Cluster
 from tests.quorum.trio.test_comparison import running, write
 
 NAMES = ["al", "eva", "bo"]
 
-OUTSIDE = {"letters": 0}
+OUTSIDE = {"letters": 0, "suffix": ""}
 
 
 class Settings:
@@ -51,7 +51,7 @@ def release(*, letters=0, suffix="", unused=0):
         def add(self, name: str) -> None:
             if len(name) < max(letters, SETTINGS.letters):
                 raise ValueError(unused)
-            self.names.append(name + suffix)
+            self.names.append(name + suffix + SETTINGS.suffix)
 
     return Users
 
@@ -147,6 +147,15 @@ def size(request):
 def large(monkeypatch):
     """Take no digest before an answer, as for a large or busy state."""
     monkeypatch.setattr("quorum._trio.recorder.Recorder._take_digest", lambda _: None)
+
+
+@pytest.fixture
+def as_in_production(monkeypatch):
+    """Turn off the test cluster's comparison after every entry, which takes digests of its own."""
+    monkeypatch.setattr(
+        "quorum.testing._cluster.open_replica",
+        lambda *arguments, check, **options: open_replica(*arguments, **options),
+    )
 
 
 # A clean stop.
@@ -323,7 +332,9 @@ async def test_a_server_whose_replay_differs_takes_the_leaders_state(autojump_cl
 
 @pytest.mark.long
 @pytest.mark.parametrize("users", [NAMES, ["al"]])
-async def test_servers_that_were_all_killed_and_edited_stop(autojump_clock, size, users):
+async def test_servers_that_were_all_killed_and_edited_stop(
+    autojump_clock, as_in_production, size, users
+):
     """With one write, only the leader has applied it. The followers must not run it either."""
     async with written("abc", users) as servers:
         await servers.end(kill=True)
@@ -334,6 +345,44 @@ async def test_servers_that_were_all_killed_and_edited_stop(autojump_clock, size
         ] * 3
         await servers.run(OLD)
         assert users == await servers.names("a")
+
+
+@pytest.mark.parametrize(("users", "pause"), [(NAMES, 0), (NAMES[:1], 0.01)], ids=["burst", "one"])
+async def test_a_changed_setting_is_noticed_after_all_servers_were_killed(
+    autojump_clock, as_in_production, monkeypatch, users, pause
+):
+    """The code and the results are the same, so only the digests can show it."""
+    async with written("abc", users) as servers:
+        await trio.sleep(pause)
+        await servers.end(kill=True)
+        monkeypatch.setitem(OUTSIDE, "suffix", "!")
+        await servers.run(OLD)
+        await trio.sleep(15)
+        assert all("another state" in str(servers.errors.get(name)) for name in "abc")
+        monkeypatch.setitem(OUTSIDE, "suffix", "")
+        await servers.run(OLD)
+        assert users == await servers.names("a")
+
+
+@pytest.mark.parametrize(("voters", "before_answer"), [("a", 1), ("abc", 0)])
+async def test_only_a_single_server_digests_before_it_answers(
+    autojump_clock, as_in_production, monkeypatch, voters, before_answer
+):
+    """In a cluster, every server takes the digest shortly afterwards."""
+    digested, state_digest = [], Replicated.state_digest
+
+    def counted(machine):
+        digested.append(machine)
+        return state_digest(machine)
+
+    monkeypatch.setattr(Replicated, "state_digest", counted)
+    async with written(voters) as servers:
+        await trio.sleep(0.1)
+        digested.clear()
+        await servers.add((await servers.leader()).id, "kim")
+        assert before_answer == len(digested)
+        await trio.sleep(0.01)
+        assert len(voters) == len(digested)
 
 
 async def test_one_server_with_the_old_code_repairs_the_others(autojump_clock):
