@@ -8,11 +8,11 @@
             async for news in web:  # a View of all instances, then each Change
                 print(news, web.view.select(healthy=True))
 
-`connect("host:port")` gives the same methods on an agent in another process, and
-`aio.connect`, `blocking.connect` to code that does not use trio.
+`connect("host:port")` provides the same methods for an agent in another process. Outside trio, use
+`aio.connect` or `blocking.connect`.
 
-The registry is one replicated class, `Registry`. Derive from it, or from `BaseRegistry`, to add
-tables, commands and queries of your own; see docs/tutorials/your-own-registry.md.
+The registry is one replicated class, `Registry`. Subclass it or `BaseRegistry` to add your own
+tables, commands and queries; see docs/tutorials/your-own-registry.md.
 """
 
 from catalog._callers import needs as needs

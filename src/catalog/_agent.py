@@ -1,4 +1,4 @@
-"""An agent in this process."""
+"""An in-process agent."""
 
 from __future__ import annotations
 
@@ -33,29 +33,29 @@ class Agent(Catalog):
 
     @property
     def address(self) -> str:
-        """`host:port` at which other agents and clients reach this one."""
+        """The `host:port` that this agent advertises to other agents and clients."""
         return self.node.address
 
     @property
     def address_wan(self) -> str | None:
-        """`host:port` at which servers of other data centres reach this one; `None`: nowhere."""
+        """The `host:port` advertised to servers in other data centres, or `None`."""
         pool = self.node.pool
         return None if pool is None else format_address(pool.gossip.address)
 
     @property
     def server(self) -> quorum.Server | None:
-        """The Raft server of this agent, once it runs."""
+        """This agent's Raft server, or `None` if it is not running one."""
         return self.node.raft
 
     raft = server
 
     @property
     def knows_all_members(self) -> bool:
-        """True for a server after its first minute, in which `members` may lack living ones."""
+        """True once a server has run for a minute. Until then, `members` may omit live members."""
         return self.node.server is not None and self.node.server.knows_all_members
 
     async def is_ready(self) -> bool:
-        """Return whether this agent does its part; answer a readiness probe with this.
+        """Return whether this agent is ready to serve. Use this for readiness probes.
 
         In a rolling restart, stop the next server only when this one is ready.
         """
@@ -63,34 +63,34 @@ class Agent(Catalog):
         return not self.node.membership.status.why_not_ready()
 
     async def wait_leader(self) -> str:
-        """Wait until a leader answers, however long that takes, and return its name."""
+        """Wait indefinitely for a leader to respond, and return its name."""
         return await self.node.membership.operator.wait_leader()
 
     async def leave(self) -> None:
-        """Deregister all services, transfer the leadership, and tell the others.
+        """Leave gracefully: deregister all services, transfer leadership and notify the cluster.
 
-        An agent that stops without this looks like a crashed one: its node becomes critical, and
-        its services stay in the catalog until it comes back. A server that leaves is removed from
-        the voters; it may return with its data.
+        An agent that stops without leaving appears to have crashed: its node becomes critical, and
+        its services stay in the catalog until it returns. A server that leaves is removed from the
+        voters, but may rejoin with its data.
         """
         await self.node.leave_cluster()
         self.left.set()
 
     async def hand_over(self) -> None:
-        """Transfer leadership to another server if this one leads; call it before a restart."""
+        """Transfer leadership if this server is the leader. Call this before a restart."""
         await self.node.hand_over()
 
     def renew_certificates(self) -> datetime | None:
-        """Check the TLS files, which new connections use; return when the certificate expires.
+        """Validate the TLS files for new connections, and return the certificate's expiry time.
 
         Raises:
-            ConfigError: the files do not fit each other, or others would refuse the certificate.
+            ConfigError: the files do not match, or peers would reject the certificate.
 
         """
         return self.node.renew_certificates()
 
     def statistics(self) -> NodeStatistics:
-        """Return numbers for monitoring. Any thread may call this."""
+        """Return monitoring statistics. This method is thread-safe."""
         return self.node.statistics()
 
 

@@ -1,11 +1,11 @@
-"""The methods of the catalog, for agents in this process and in others.
+"""The catalog API, shared by in-process agents and remote clients.
 
     async with open_catalog(config) as catalog: ...     # an agent in this process
     async with connect("127.0.0.1:8300") as catalog: ...  # an agent in another
 
-From code that does not use trio: `catalog.aio`, `catalog.blocking`.
+Outside trio, use `catalog.aio` or `catalog.blocking`.
 
-Each method is a short form of a call of the replicated class, or of a method that the agent offers.
+Each method is shorthand for a call to the replicated class, or to a method that the agent offers.
 """
 
 from __future__ import annotations
@@ -79,16 +79,16 @@ class Catalog(BaseCatalog):
     """A service registry and key-value store.
 
     Methods raise `Unavailable`, or a subclass of it, when nothing was done and a retry is safe, and
-    `Indeterminate` when a write may or may not have happened; see `catalog.errors`. Indexes are log
-    indexes. Reads see all earlier writes, unless they are `STALE`.
+    `Indeterminate` when a write may or may not have happened; see `catalog.errors`. Indexes refer
+    to the Raft log. Reads are linearizable unless you ask for `STALE`.
 
-    However the block of `registered` or of a lock ends, also if it is cancelled, its registration
-    or lock is released within a few seconds. A session or lock that is lost earlier cancels its
-    block and raises `SessionLost`; see `catalog._client.locks`.
+    A registration or lock is released within a few seconds of its block exiting, even on
+    cancellation. If a session or lock is lost before then, its block is cancelled and raises
+    `SessionLost`.
     """
 
     async def members(self) -> tuple[Member, ...]:
-        """Return all members that the agent knows by gossip, including itself, sorted by name."""
+        """Return all known members of the gossip pool, including the agent, sorted by name."""
         return await self.call(Membership.members)
 
     async def info(self) -> dict[str, Any]:
@@ -99,23 +99,23 @@ class Catalog(BaseCatalog):
     # Services.
 
     async def register(self, service: Service, *, keep: bool | None = None) -> int:
-        """Register a service on the agent's node; return the index at which the catalog has it.
+        """Register a service on the agent's node, and return the log index of the registration.
 
-        The agent stores the service before it writes to the catalog, and repairs the catalog from
-        then on. So after `Unavailable` or `Indeterminate` the service is registered with the agent,
-        and appears in the catalog as soon as possible. Call `deregister` to prevent that.
+        The agent stores the service locally first, and then keeps the catalog in sync. Even after
+        `Unavailable` or `Indeterminate`, the service is therefore registered with the agent and
+        will reach the catalog as soon as possible, unless you call `deregister`.
 
         Args:
-            service: the service.
-            keep: true to register the service again after a restart of the agent, which needs a
-                `data_dir`. By default true if the agent runs in another process.
+            service: the service definition.
+            keep: whether the registration survives an agent restart, which requires a `data_dir`.
+                Defaults to true if the agent runs in another process.
 
         """
         keep = self.is_remote if keep is None else keep
         return await self.call(Registrar.register, service, keep=keep)
 
     async def deregister(self, service_id: str) -> int:
-        """Remove a service; if the catalog cannot be written now, that happens later.
+        """Deregister a service. If the catalog is unavailable, the agent updates it later.
 
         Raises:
             NotRegistered: the agent has no such service.
@@ -124,7 +124,7 @@ class Catalog(BaseCatalog):
         return await self.call(Registrar.deregister, service_id)
 
     async def drain(self, service_id: str, *, terminating: bool = True) -> int:
-        """Start or stop draining a service: it serves its present clients and gets no new ones.
+        """Start or stop draining a service, so that it keeps its clients but gets no new ones.
 
         Consumers see `Service.terminating`, and the instance is not healthy.
 
@@ -135,9 +135,9 @@ class Catalog(BaseCatalog):
         return await self.call(Registrar.drain, service_id, terminating=terminating)
 
     async def maintain(self, service_id: str = "", *, enable: bool = True, reason: str = "") -> int:
-        """Start or end the maintenance of a service, or of the whole node if the ID is empty.
+        """Enable or disable maintenance mode for a service, or for the node if the ID is empty.
 
-        Consumers see a critical check, whose notes are the reason.
+        Consumers see a critical check with `reason` in its notes.
 
         Raises:
             NotRegistered: the agent has no such service.
@@ -146,7 +146,7 @@ class Catalog(BaseCatalog):
         return await self.call(Registrar.maintain, service_id, enable=enable, reason=reason)
 
     async def register_check(self, check: Check, service_id: str = "") -> int:
-        """Register a check of a service of the agent, or of its node if the ID is empty.
+        """Register a check for one of the agent's services, or for its node if the ID is empty.
 
         Raises:
             NotRegistered: the agent has no such service.
@@ -175,18 +175,19 @@ class Catalog(BaseCatalog):
         await self.call(Registrar.heartbeat, service_id, status, output)
 
     def registered(self, service: Service) -> AbstractAsyncContextManager[Listing]:
-        """Register a service during the block.
+        """Keep a service registered for the duration of the block.
 
-        Several processes may register the same ID, such as the workers of a web server, or an old
-        and a new release. The service stays until the last of their blocks ends, and has the
-        definition of the newest one that is left. A process that is killed counts as ended. The
-        registration is repeated after a restart of the agent. The end of the block removes it even
-        if the token has expired meanwhile. The block's value is the index of the registration, with
-        an attribute `connected`, which is false while the agent may not have the service.
+        The block's value is the log index of the registration. Its `connected` attribute is false
+        whenever the agent may have lost the service. The service is registered again after an agent
+        restart, and is deregistered on exit even if the token has expired.
 
-        Leaving takes two seconds at most. If the agent cannot be reached then, or if the last
-        process is killed, the service stays registered, and is critical at once: a TTL check with
-        `deregister_critical_after` removes it.
+        Several processes may register the same ID, such as a web server's workers, or an old and a
+        new release. The service stays registered until the last block exits, and uses the
+        definition from the newest remaining block. A killed process counts as having exited.
+
+        Exiting takes at most two seconds. If the agent is unreachable at that point, or if the last
+        process is killed, the service stays registered but becomes critical immediately. To have it
+        removed, add a TTL check with `deregister_critical_after`.
         """
         return open_registration(self, service)
 
@@ -204,16 +205,16 @@ class Catalog(BaseCatalog):
 
         Args:
             name: the name of the service.
-            healthy: true for healthy instances only.
+            healthy: return only healthy instances.
             tag: return only instances with this tag.
-            near: the name of a node; the nearest instances come first.
+            near: sort the instances by distance from this node, nearest first.
             consistency: the required consistency.
-            max_age: accept a cached result of the agent that was current at most this number of
-                seconds ago; while no server responds, it may be older: see `Answer.age`.
+            max_age: accept a result from the agent's cache that is at most this many seconds old.
+                If no server responds, the result may be older; see `Answer.age`.
 
         Raises:
             PermissionDenied: the token may read none of the instances.
-            Unavailable: it is not known whether there are any.
+            Unavailable: the agent cannot determine whether any instances exist.
 
         """
         options = ReadOptions(consistency, max_age=max_age)
@@ -229,10 +230,10 @@ class Catalog(BaseCatalog):
         healthy: bool = True,
         tag: str | None = None,
     ) -> Answer:
-        """Return the instances as soon as the service's index is above `after`.
+        """Wait until the service's index exceeds `after`, and return its instances.
 
-        After `timeout` seconds without a change, return them as they are. A change may concern
-        instances that `healthy` or `tag` leave out.
+        This is a blocking query. If nothing changes within `timeout` seconds, it returns the
+        current instances. It may also wake for instances that `healthy` or `tag` filter out.
         """
         options = ReadOptions(Consistency.STALE, after=after, wait=min(timeout, WAIT_SECONDS_MAX))
         return answer_of(await self.call(Lookups.lookup, name, options, healthy=healthy, tag=tag))
@@ -240,7 +241,7 @@ class Catalog(BaseCatalog):
     async def services(
         self, *, consistency: Consistency = Consistency.DEFAULT
     ) -> dict[str, tuple[str, ...]]:
-        """Return the names of all services, each with the tags of its instances."""
+        """Return a mapping from each service name to the tags of its instances."""
         return (await self.call(Lookups.services, ReadOptions(consistency))).value
 
     async def nodes(
@@ -265,13 +266,14 @@ class Catalog(BaseCatalog):
         return (await self.query(ReadOptions(consistency), Keys.names, prefix)).value
 
     async def put(self, key: str, value: bytes, *, flags: int = 0, cas: int | None = None) -> int:
-        """Write a key; return the index of the entry.
+        """Write a key, and return the log index of the write.
 
         Args:
-            key: its name.
+            key: the key to write.
             value: at most 512 KiB.
             flags: a number for the application's own use.
-            cas: write only if the key's `modify_index` is this; 0: only if it does not exist.
+            cas: write only if the key's `modify_index` equals this value. With 0, write only if the
+                key does not exist.
 
         Raises:
             Refused: the comparison failed; the key is unchanged.
@@ -281,7 +283,7 @@ class Catalog(BaseCatalog):
         return await self.do(Keys.put, key, value, flags, cas)
 
     async def delete(self, key: str, *, cas: int | None = None, recurse: bool = False) -> int:
-        """Delete a key, or with `recurse` all keys that start with it; return the entry's index.
+        """Delete a key, or with `recurse` every key with that prefix. Return the log index.
 
         Raises:
             Refused: the comparison with `cas` failed; nothing was deleted.
@@ -297,14 +299,14 @@ class Catalog(BaseCatalog):
         return (await self.query(ReadOptions(consistency), Keys.items, prefix)).value
 
     async def transact(self, steps: Iterable[Step]) -> Outcome:
-        """Carry out all of these steps, in order, or none of them.
+        """Run these steps in order, as one atomic transaction.
 
-        The result has a part for each step, with the values that it read or wrote. A transaction
-        that only reads needs no log entry.
+        The result has a part for each step, with the values that it read or wrote. A read-only
+        transaction needs no log entry.
 
         Raises:
             Aborted: a step failed or was denied, and nothing changed. It is a `Refused`, whose
-                `outcome.parts` has the result of each step.
+                `outcome.parts` contains the result of each step.
 
         """
         check_steps(steps := tuple(steps))
@@ -337,13 +339,13 @@ class Catalog(BaseCatalog):
         """Create a session on a node; return its ID.
 
         Args:
-            node: the session ends with this node.
-            name: shown to users.
-            ttl: seconds in which the session must be renewed; `None`: it needs no renewal.
+            node: the node that the session is tied to.
+            name: a human-readable label.
+            ttl: the time to live in seconds, or `None` if the session needs no renewal.
             behaviour: what happens to the session's keys when it ends.
-            lock_delay: seconds for which no session can acquire these keys after that.
-            checks: IDs of checks of the node or its services; the session ends when one of them
-                becomes critical.
+            lock_delay: how long its keys cannot be acquired after the session ends, in seconds.
+            checks: IDs of node or service checks. The session is invalidated if any becomes
+                critical.
 
         Raises:
             Refused: the node or a check is unknown, or a check is critical.
@@ -362,11 +364,11 @@ class Catalog(BaseCatalog):
         return session.id
 
     async def renew_session(self, session: str) -> bool:
-        """Renew a session for another TTL; return false if it has ended, and with it its locks."""
+        """Renew a session for another TTL. Return false if the session and its locks are gone."""
         return await self.do(Sessions.renew, session) is not None
 
     async def destroy_session(self, session: str) -> int:
-        """End a session and release its keys; an unknown session is not an error."""
+        """Destroy a session and release its keys; an unknown session is not an error."""
         return await self.do(Sessions.destroy, session)
 
     async def sessions(
@@ -378,21 +380,21 @@ class Catalog(BaseCatalog):
     async def acquire(
         self, key: str, session: str, value: bytes = b"", *, flags: int = 0
     ) -> FencingToken:
-        """Write a key and hold it; return the fencing token.
+        """Lock a key for a session, write its value, and return the fencing token.
 
-        The protected resource must refuse a lower `lock_index` than the highest that it has seen,
-        because a lock alone does not stop a holder that was paused.
+        A lock alone cannot stop a holder that was paused. The protected resource must therefore
+        reject any `lock_index` lower than the highest it has seen.
 
         Raises:
-            Refused: another session holds it (`LOCKED`), one that held it ended a moment ago
-                (`LOCK_DELAYED`), or this session has ended (`UNKNOWN_SESSION`).
+            Refused: another session holds the key (`LOCKED`), the previous holder's lock delay is
+                still in effect (`LOCK_DELAYED`), or this session has ended (`UNKNOWN_SESSION`).
 
         """
         check_write(key, value, flags)
         return (await self.do(Keys.acquire, key, value, session, flags)).token
 
     async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> int:
-        """Write a key that the session holds, and release it; return the entry's index.
+        """Write and unlock a key that the session holds. Return the log index.
 
         Raises:
             Refused: the session does not hold the key.
@@ -411,20 +413,19 @@ class Catalog(BaseCatalog):
         behaviour: Behaviour = Behaviour.RELEASE,
         service_checks: Sequence[str] = (),
     ) -> AsyncIterator[LiveSession]:
-        """Keep a session alive during the block.
+        """Create a session and keep it alive for the duration of the block.
 
         Args:
-            name: shown to users.
-            ttl: seconds without a renewal after which the session may end; it ends before twice
-                that time.
-            lock_delay: seconds for which no session can acquire the keys of a session that was
-                lost.
-            behaviour: what happens to the session's keys at its end.
-            service_checks: IDs of checks on the agent's node. The session ends when one of them
-                becomes critical, which is sooner than its TTL if a process is killed.
+            name: a human-readable label.
+            ttl: the time to live in seconds. Without renewal, the session expires after one to two
+                TTLs.
+            lock_delay: how long a lost session's keys cannot be acquired, in seconds.
+            behaviour: what happens to the session's keys when it ends.
+            service_checks: IDs of checks on the agent's node. The session is invalidated if any
+                becomes critical, which detects a killed process sooner than the TTL does.
 
         Raises:
-            SessionLost: the session ended before the block, which was cancelled.
+            SessionLost: the session was lost, so the block was cancelled.
             Refused: one of the checks is unknown or critical.
 
         """
@@ -442,16 +443,16 @@ class Catalog(BaseCatalog):
         value: bytes = b"",
         **session: Unpack[SessionSettings],
     ) -> AsyncIterator[Held]:
-        """Hold a key during the block, with a new session; wait until the key is free.
+        """Wait for a lock on `key`, and hold it in a new session until the block exits.
 
         async with catalog.lock("jobs/nightly") as held:
             await storage.write(data, fence=held.token.lock_index)
 
-        The wait has no limit: use trio's. To hold several keys at once, open one `session` and use
-        its `lock`. The arguments are those of `session`.
+        There is no built-in timeout; wrap the call in one if you need it. To hold several keys at
+        once, open a `session` and use its `lock`. Other arguments are passed to `session`.
 
         Raises:
-            SessionLost: the lock was lost before the end of the block, which was cancelled.
+            SessionLost: the lock was lost, so the block was cancelled.
 
         """
         async with (
@@ -468,10 +469,10 @@ class Catalog(BaseCatalog):
         value: bytes = b"",
         **session: Unpack[SessionSettings],
     ) -> AsyncIterator[Held]:
-        """Hold one of the keys `prefix/0` to `prefix/limit-1`: at most `limit` blocks at a time.
+        """Hold one of `limit` semaphore slots for the duration of the block.
 
-        All users of a prefix must give the same limit. Otherwise as `lock`, with a fencing token
-        for each key.
+        The slots are the keys `prefix/0` to `prefix/limit-1`, each with its own fencing token. All
+        users of a prefix must pass the same limit. In other respects this works like `lock`.
         """
         async with (
             self.session(f"semaphore {prefix}", **session) as live,
@@ -486,10 +487,10 @@ class Catalog(BaseCatalog):
         value: bytes | None = None,
         **session: Unpack[SessionSettings],
     ) -> AsyncIterator[Held]:
-        """Wait to be elected, and lead during the block; `name` is a key.
+        """Wait to win the election on the key `name`, and lead until the block exits.
 
         `value` identifies the leader to others (see `leader`); by default it is the agent's name.
-        Otherwise as `lock`: `SessionLost` means that leadership was lost.
+        In other respects this works like `lock`; `SessionLost` means that leadership was lost.
         """
         async with self.session(f"election {name}", **session) as live:
             who = live.session.node.encode() if value is None else value
@@ -506,15 +507,15 @@ class Catalog(BaseCatalog):
     # Subscriptions.
 
     def subscribe(self, name: str) -> Subscribing[Subscription]:
-        """Follow a service: first all its instances, then each change.
+        """Subscribe to a service: receive all of its instances, then each change.
 
         async with catalog.subscribe("web") as web:
             async for news in web:  # a View, then Changes
                 print(web.view.select(healthy=True))
 
-        After a lost connection the subscription continues with another server. Until then
-        `web.view` still answers, and `web.age` says how old it is. Of several quick changes of one
-        instance only their total effect may be reported. No block is needed for the changes alone:
+        If the connection is lost, the subscription resumes on another server. Meanwhile `web.view`
+        remains readable, and `web.age` reports how stale it is. Rapid changes to one instance may
+        be coalesced. If you need only the changes, you can omit the block:
         `async for news in catalog.subscribe("web")`.
         """
 
@@ -531,20 +532,20 @@ class Catalog(BaseCatalog):
         return Subscribing(subscription, self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
-        """Follow the keys under a prefix: first all of them, then each change.
+        """Subscribe to a key prefix: receive all of its keys, then each change.
 
         async with catalog.subscribe_keys("config/") as config:
             async for news in config:  # a tuple of KeyValues, then KeyChanges
                 print(config.view)
 
-        After a lost connection it continues without a gap. Of several changes of a key since the
-        last answer only the last one is reported.
+        If the connection is lost, the subscription resumes without a gap. If a key changes several
+        times between responses, only the last change is reported.
         """
         return Subscribing(KeySubscription(prefix, self), self.nursery)
 
 
 class Client(Catalog):
-    """A connection to an agent in another process; made by `connect`."""
+    """A connection to an agent in another process, created by `connect`."""
 
 
 @asynccontextmanager
@@ -560,26 +561,26 @@ async def connect(
     token: str = "",
     wait: bool = False,
 ) -> AsyncIterator[Client]:
-    """Talk to the agent at `address` for as long as the block lasts, without joining its cluster.
+    """Connect to an agent for the duration of the block, without joining its cluster.
 
     Args:
-        address: `host:port` of any agent, or several as a list or with commas. Clients spread
-            over them. Services and sessions belong to the node of the first one that answers, and
-            fail with it. `registered` moves to the next one after 7 s at most. But a service
-            without an `address` is listed at its agent's, so once you register one, the client
-            uses only the first host for these calls: name the agent on your own machine first.
-            Default: `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
+        address: the `host:port` of any agent, or several as a list or comma-separated string.
+            Clients spread across them. Services and sessions belong to the node of the first agent
+            that responds, and fail with it; `registered` fails over to the next within 7 s. List
+            the local agent first: a service without an `address` inherits its agent's, so once you
+            register one, the client makes these calls only to the first host. Defaults to
+            `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
         registry_type: the class that the servers replicate, or one with the parts that you call.
-        cluster: refuse an agent whose cluster has another name; `None`: any name. In any case
-            the client stays with the cluster that it reaches first.
-        hold: for how many seconds a call is tried while no agent can be reached.
-        secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
-            `QUORUM_SECRET_FILE`.
-        trust: the certificates for TLS, if the agents use such files instead.
+        cluster: the expected cluster name, or `None` to accept any. Either way, the client stays
+            with the first cluster it reaches.
+        hold: how long to retry a call while no agent is reachable, in seconds.
+        secret, secret_file: the cluster's secret, or a file containing it; by default
+            `QUORUM_SECRET` or `QUORUM_SECRET_FILE`.
+        trust: the TLS certificate files, if the agents use them instead of a secret.
         token: the secret of an access token, if the agents use them; see
             docs/registries/access-control.md.
-        wait: try the first connection for `hold` seconds, too: the agent may still be starting.
-            Without this, the first connection fails at once.
+        wait: also retry the first connection for `hold` seconds, in case the agent is still
+            starting. By default it fails immediately.
 
     Raises:
         ConfigError: `address` is not `host:port`.

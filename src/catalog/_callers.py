@@ -1,12 +1,13 @@
 """Permissions as plain values: what a method needs, and what its caller may see.
 
-The methods of the replicated class, and those that an agent offers, declare these in the same way:
+Methods of the replicated class and methods offered by an agent declare permissions the same way:
 
     @needs(lambda self, key: Need("key", READ, key))    # read access to the key in an argument
     @needs(Need("operator", WRITE))
     @needs()                                            # any token that exists
 
-A method without a declaration needs a management token. `catalog._registry.access` decides.
+A method without a declaration needs a management token. `catalog._registry.access` enforces these
+declarations.
 """
 
 from __future__ import annotations
@@ -33,16 +34,16 @@ class Access(enum.Enum):
     WRITE = "write"
 
     def includes(self, wanted: Access) -> bool:
-        """Return True if this level is enough for the wanted one."""
+        """Return whether this level grants the `wanted` level."""
         return self is not Access.DENY and _LEVELS[self] >= _LEVELS[wanted]
 
 
 _LEVELS: Final = {one: level for level, one in enumerate(Access)}
 READ: Final = Access.READ
-"""The access that a call needs to read something."""
+"""The access level required to read a resource."""
 
 WRITE: Final = Access.WRITE
-"""The access that a call needs to change something."""
+"""The access level required to modify a resource."""
 
 
 @frozen
@@ -50,8 +51,8 @@ class Need:
     """One permission, such as `Need("key", READ, "app/port")` or `Need("gpus", WRITE, "w1")`.
 
     A resource is one of Consul's, such as `node`, `key` or `operator`, or a name of your own.
-    Policies grant the second kind by `feature "gpus" { policy = "write" }`, or for one name by
-    `feature "gpus/w1"`. Without a name, `agent` means the agent that is called.
+    Policies grant custom resources with `feature "gpus" { policy = "write" }`, or a single name
+    with `feature "gpus/w1"`. Without a name, `agent` means the agent that is called.
     """
 
     resource: str
@@ -60,7 +61,7 @@ class Need:
     below: bool = False
     """True if the access must cover all names that begin with `name`."""
     instead: Need | None = None
-    """Another permission that is enough as well."""
+    """An alternative permission that is also sufficient."""
     is_default: bool = field(default=False, kw_only=True)
     """True if the method has no `needs`. Report-only mode never enforces such a need."""
 
@@ -78,10 +79,10 @@ UNDECLARED: Final = Need("acl", WRITE, is_default=True)
 """The need of an application's method that declares none."""
 
 ANY_WRITE: Final = Need("*", WRITE)
-"""Write access to anything at all.
+"""Write access to at least one resource.
 
-A command needs it when there is nothing to protect, such as the removal of a row that does not
-exist. With an empty list of needs, a caller without any right could fill the log.
+Require this when a command has nothing specific to protect, such as when it deletes a row that does
+not exist. With an empty list of needs, a caller with no permissions could fill the log.
 """
 
 NeedsOf: TypeAlias = Callable[..., Need | Iterable[Need]]
@@ -89,14 +90,14 @@ NeedsOf: TypeAlias = Callable[..., Need | Iterable[Need]]
 
 
 def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
-    """Declare the permissions that the caller of a method must have, if access control is on.
+    """Declare the permissions required to call a method when access control is enabled.
 
         @needs(lambda self, worker: Need("gpus", WRITE, worker.name))
         @quorum.command
         def offer(self, worker: Worker) -> None: ...
 
-    They are checked before a command is logged. Without arguments, any token is enough. A method
-    that overrides another one does not inherit its declaration.
+    Permissions are checked before a command is logged. With no arguments, any valid token is
+    accepted. An overriding method does not inherit the declaration.
     """
     fixed = [one for one in wanted if isinstance(one, Need)]
     functions = [
@@ -141,7 +142,7 @@ def _is_built_in(method: Callable[..., Any], owner: object) -> bool:
 
 
 class Caller:
-    """The holder of a token, during one call. This base class may do everything."""
+    """The token holder making a call. This base class has every permission."""
 
     accessor = ""
     """The accessor ID of the caller's token."""
@@ -154,7 +155,7 @@ class Caller:
 
     @property
     def filtered(self) -> bool:
-        """True if something was hidden from the caller, and the caller may know that."""
+        """True if results were hidden from the caller, and the caller is allowed to know it."""
         return False
 
     def disclose(self) -> None:
@@ -168,20 +169,20 @@ class Caller:
         """Raise `PermissionDenied` unless the caller has all these permissions."""
 
     def may_read(self, resource: str, name: str = "") -> bool:  # noqa: ARG002
-        """Return whether a result may contain a name. If not, it counts as `filtered`."""
+        """Return whether the caller may read a name. If not, mark the result as `filtered`."""
         return True
 
     def reads_all(self, *resources: str) -> bool:  # noqa: ARG002
-        """Return true if no name of these resources is hidden, so that no list needs a filter."""
+        """Return whether the caller may read every name in these resources, without filtering."""
         return True
 
     def visible(self, value: T) -> T | None:
-        """Return a value without the parts that the caller may not read; `None` if it is hidden.
+        """Return `value` with unreadable parts removed, or `None` if all of it is hidden.
 
-        A row has its rule in a method `visible_to(caller)`. Sequences, sets, mappings, dict views
-        and iterators lose their hidden rows, at any depth; a table becomes a dict. A named tuple or
-        a pair such as `(key, row)` is hidden together with its row. Any other object is returned
-        unchanged, even if its attributes contain rows.
+        A row defines its visibility in a `visible_to(caller)` method. Hidden rows are removed from
+        sequences, sets, mappings, dict views and iterators, at any depth; a table becomes a dict. A
+        named tuple or a pair such as `(key, row)` is hidden together with its row. Any other object
+        is returned unchanged, even if its attributes contain rows.
 
         Raises:
             TypeError: an iterable of an unknown class contains a hidden row.
@@ -191,6 +192,6 @@ class Caller:
 
 
 HIDDEN: Final = "<hidden>"
-"""Stands for a secret that the reader may not see; no token can have it as its secret."""
+"""The placeholder for a redacted secret. No token can use it as its secret."""
 UNRESTRICTED: Final = Caller()
 """The caller of all methods if there is no access control, and of a server's own work."""

@@ -1,4 +1,4 @@
-"""The log of this package; see `quorumkit._event_log`."""
+"""This package's logger; see `quorumkit._event_log`."""
 
 import logging
 from functools import partial

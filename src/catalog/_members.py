@@ -24,7 +24,7 @@ class MemberHealth(enum.Enum):
 
     ALIVE = "alive"
     SUSPECT = "suspect"
-    """It did not answer a probe, and can still refute the suspicion."""
+    """The member missed a probe, but can still refute the suspicion."""
     FAILED = "failed"
     LEFT = "left"
 
@@ -46,7 +46,7 @@ class Member:
     health: MemberHealth
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     node_id: str = ""
-    """The UUID of its node."""
+    """The UUID of the member's node."""
 
     def visible_to(self, caller: Caller) -> Member | None:
         """See `Caller.visible`."""
@@ -64,7 +64,8 @@ class AgentInfo:
     cluster: str
     version: str
     epoch: str | None = None
-    """The ID of the agent's cluster, also for a client agent; for a server that of its data."""
+    """The cluster ID, which client agents know too. A server reports the ID stored with its
+    data."""
     role: str | None = None
     term: int | None = None
     leader: str | None = None
@@ -73,7 +74,7 @@ class AgentInfo:
     last_index: int | None = None
     snapshot_index: int | None = None
     peers: Mapping[str, str] = field(factory=dict, hash=False)
-    """The servers in the Raft configuration with their addresses; empty where it is unknown."""
+    """The servers in the Raft configuration, as `{name: address}`. Unknown addresses are empty."""
     services: int = 0
     """The number of services that are registered with this agent."""
     members: int = 0
@@ -81,9 +82,9 @@ class AgentInfo:
     state: str = ""
     """A human-readable description of the agent's current activity."""
     instance: str = ""
-    """A random text that is new after each start of the agent."""
+    """A random string that changes each time the agent starts."""
     uptime: float = 0.0
-    """Seconds since the start of the agent."""
+    """Seconds since the agent started."""
     needs_token: bool = False
     """True if access control is enforced, and denies by default."""
 
@@ -121,4 +122,4 @@ class KeysReport:
     primary: Mapping[str, int]
     """For each key, the number of agents that encrypt with it."""
     silent: tuple[str, ...]
-    """Agents that are alive and did not answer."""
+    """The live agents that did not respond."""

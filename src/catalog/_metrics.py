@@ -1,10 +1,10 @@
-"""An agent's state and counters for Prometheus; needs the extra `quorumkit[metrics]`.
+"""Prometheus metrics for an agent. Requires the `quorumkit[metrics]` extra.
 
     with exported(agent, REGISTRY): ...     # into a registry of your own
     text = await catalog.call(AgentControl.metrics)     # or as text, from any agent
 
-All names of this package begin with `catalog_`, those of consensus with `quorum_` (see
-`quorum.metrics`). Metrics are read when they are asked for.
+This package's metrics have the prefix `catalog_`, and Raft's have `quorum_` (see `quorum.metrics`).
+Values are read at scrape time.
 """
 
 from __future__ import annotations

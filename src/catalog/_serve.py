@@ -1,6 +1,6 @@
 r"""Run one server of a registry until SIGTERM or SIGINT. Programs use `catalog.connect`.
 
-A cluster of one server, for development, alone or with its application:
+A single-server cluster for development, alone or with its application:
 
     python -m catalog serve fleet:Fleet --data-dir data
     python -m catalog serve fleet:Fleet --data-dir data -- uvicorn web:app
@@ -13,9 +13,9 @@ Three machines share a secret; see `quorum secret`. Their commands differ only i
     python -m catalog serve fleet:Fleet --data-dir data --secret-file site.key \
         --bootstrap-expect 3 --bind 10.0.0.2:8300 --join 10.0.0.1:8300,10.0.0.2:8300,10.0.0.3:8300
 
-The file --config can have all fields of `AgentConfig`, with tables such as [acl]. Options replace
-its settings. Unlike `quorum serve`, this command ignores QUORUM_NAME, QUORUM_LISTEN and
-QUORUM_JOIN. --http answers once the server has founded or joined its cluster.
+The --config file accepts every field of `AgentConfig`, including tables such as [acl]. Command-line
+options override it. Unlike `quorum serve`, this command ignores QUORUM_NAME, QUORUM_LISTEN and
+QUORUM_JOIN. --http responds once the server has bootstrapped or joined its cluster.
 """
 
 from __future__ import annotations

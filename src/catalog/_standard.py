@@ -34,23 +34,23 @@ async def open_catalog(
     discover: rumor.Discovery | None = None,
     reload: Reloader | None = None,
 ) -> AsyncIterator[Agent]:
-    """Run an agent until the block ends.
+    """Run an agent for the duration of the block.
 
-    A server is ready before its cluster has formed: calls are held for `config.hold` seconds. Use
-    `Agent.wait_leader` to wait for longer. At the end of the block a leader hands over, and a
-    server saves its state, so that no old command runs again at its next start.
+    A server enters the block before its cluster has formed, and calls wait up to `config.hold`
+    seconds for a leader. Use `Agent.wait_leader` to wait longer. On exit, a leader transfers
+    leadership, and a server saves its state so that it replays no commands on its next start.
 
     Args:
-        config: the settings; they say whether the agent is a server, and where the others are.
-        registry: a new object of the replicated class, by default `Registry()`. All agents of a
-            cluster have the same class. Use the agent instead of this object from now on.
-        on_leader: async functions that only the leader runs: after its election, after changes of
-            the members, and after the seconds that they return. Each gets the agent, whose commands
-            and queries then need no token. It is cancelled when the leadership ends.
-        discover: an async function that returns more addresses to join, for example from the API
-            of a cloud. It is called at each attempt.
-        reload: an async function that reads the program's configuration again (`catalog reload`),
-            and returns a line for each change.
+        config: the settings, including whether the agent is a server and which agents to join.
+        registry: a fresh instance of the replicated class, by default `Registry()`. All agents in a
+            cluster must use the same class. From then on, access it only through the agent.
+        on_leader: async functions that run only on the leader: on election, after membership
+            changes, and again after the number of seconds they return. Each receives the agent,
+            whose commands and queries then need no token, and is cancelled if leadership is lost.
+        discover: an async function that returns more addresses to join, for example from a cloud
+            provider's API. It is called on every attempt.
+        reload: an async function that reloads the program's configuration (`catalog reload`) and
+            returns a line for each change.
 
     Raises:
         ConfigError: the agent would be open to other machines without a secret, TLS or `insecure`.

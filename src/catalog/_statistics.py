@@ -1,4 +1,4 @@
-"""The numbers that a node reports for monitoring."""
+"""The statistics that a node reports for monitoring."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import rumor
 
 @frozen
 class Gauge:
-    """A number of a component, which Prometheus gets as `catalog_NAME`."""
+    """A component's metric, exported to Prometheus as `catalog_NAME`."""
 
     name: str
     description: str

@@ -1,8 +1,8 @@
-"""Turns: a limit on the work for clients between two looks at timers and sockets.
+"""Turns: a limit on client work per iteration of the event loop.
 
-trio runs every task that is ready before it looks at timers and sockets again. If one change wakes
-5,000 readers, then Raft and gossip wait for all of them, and the leader loses its followers. So
-tasks that work for clients take turns. Raft and gossip take none, so they never wait in this line.
+trio runs every ready task before it polls timers and sockets again. If one change wakes 5,000
+readers, Raft and gossip wait behind all of them, and the leader loses its followers. Tasks that
+serve clients therefore take turns, while Raft and gossip bypass the queue.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ def current_turns() -> Turns:
 
 
 async def take_turn() -> None:
-    """Wait until the event loop has room for a step of work for a client: a millisecond or less.
+    """Wait until the event loop has room for up to a millisecond of client work.
 
-    Call this after each wait that may end for many tasks at once. It returns at once while there is
+    Call this after any wait that can wake many tasks at once. It returns immediately if there is
     room, so it is not a trio checkpoint.
     """
     await current_turns().take()

@@ -1,8 +1,8 @@
-"""Changes values without their validators, and validates those that have arrived.
+"""Copying values without validation, and validating values on arrival.
 
-A value is validated when a user makes it, and again when a call with it arrives at an agent or a
-server. What was accepted then is in the log and in snapshots, and must mean the same to every later
-release, however strict its validators are. So commands change values with `evolve_unchecked`.
+A value is validated on construction, and again when it reaches an agent or server in a call.
+Accepted values persist in the log and in snapshots, and must mean the same to every later release,
+however strict its validators. Commands therefore modify values with `evolve_unchecked`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _MAPPINGS = (dict, Mapping)  # the test for a `dict` is much faster
 
 
 def evolve_unchecked(original: T, /, **changes: object) -> T:
-    """Return a copy of a frozen attrs value with some fields changed, as `attrs.evolve` does."""
+    """Copy a frozen attrs value with changes, like `attrs.evolve` but without validation."""
     kind: Any = original.__class__
     copy: T = object.__new__(kind)
     assign = object.__setattr__.__get__(copy)

@@ -1,4 +1,4 @@
-"""The catalog for asyncio: the same methods, each awaited as in trio.
+"""The catalog API for asyncio, with the same methods as for trio.
 
     async with catalog.aio.connect("127.0.0.1:8300") as registry:
         await registry.put("greeting", b"hello")
@@ -6,8 +6,8 @@
             async with registry.lock("jobs/nightly") as held:
                 await work(held.token)
 
-One thread runs trio, for all connections of this process. A block that loses its lock is cancelled,
-and `SessionLost` raised at its end, as in trio. See `docs/raft/event-loops.md`.
+All connections in the process share one background trio thread. As in trio, a block that loses its
+lock is cancelled and raises `SessionLost`. See `docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations
@@ -62,20 +62,20 @@ V = TypeVar("V")
 
 
 class Held(facades.HeldFacade[AsyncioCallers]):
-    """A key that is held; see `catalog.Held`."""
+    """A held lock; see `catalog.Held`."""
 
     write = awaited(locks.Held.write)
 
 
 class LiveSession(facades.SessionFacade[AsyncioCallers]):
-    """A session that is renewed; see `catalog.LiveSession`."""
+    """An automatically renewed session; see `catalog.LiveSession`."""
 
     lock = context(locks.LiveSession.lock, Held)
     slot = context(locks.LiveSession.slot, Held)
 
 
 class KeptRow(facades.KeptRowFacade[AsyncioCallers, T]):
-    """A row that this program holds; see `catalog.KeptRow`."""
+    """An ephemeral row held by this program; see `catalog.KeptRow`."""
 
     async def put(self, row: T) -> None:
         """Replace the row, with the block's command. Raises the errors of `do`.
@@ -108,7 +108,7 @@ class Subscription(AsyncioWatch[V | C], facades.SubscriptionFacade[V, C], Generi
 
     @property
     def age(self) -> Coroutine[Any, Any, float]:
-        """Seconds since `view` was last known to be current; `inf` before the first answer."""
+        """Seconds since `view` was last known to be current; `inf` before the first response."""
         return self._callers.wait(immediate(lambda: self._subscription.age))
 
     async def lookup(
@@ -120,9 +120,9 @@ class Subscription(AsyncioWatch[V | C], facades.SubscriptionFacade[V, C], Generi
 
 
 class Catalog(Facade[AsyncioCallers, R_co]):
-    """The methods of `catalog.Catalog`; made by `connect`.
+    """A connection with the methods of `catalog.Catalog`, created by `connect`.
 
-    They raise the same errors, and `NoServers` once the connection has ended.
+    The methods raise the same errors, plus `NoServers` once the connection is closed.
     """
 
     def at(self, datacenter: str) -> Catalog:
@@ -262,7 +262,7 @@ class Event(Facade[AsyncioCallers, trio.Event]):
 
 
 class Agent(facades.AgentFacade, Catalog[agent.Agent]):
-    """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
+    """An in-process agent, created by `open_catalog`; see `catalog.Agent`."""
 
     inner: agent.Agent
 
@@ -273,7 +273,7 @@ class Agent(facades.AgentFacade, Catalog[agent.Agent]):
 
     @property
     def server(self) -> quorum.aio.Server | None:
-        """The Raft server of this agent, once it runs."""
+        """This agent's Raft server, or `None` if it is not running one."""
         server = self.inner.server
         return None if server is None else quorum.aio.Server(self.callers, server)
 

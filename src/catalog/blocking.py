@@ -1,4 +1,4 @@
-"""The catalog for synchronous code: the same methods, each returns when it is done.
+"""The catalog API for synchronous code, with blocking versions of the same methods.
 
     with catalog.blocking.connect("127.0.0.1:8300") as registry:
         registry.put("greeting", b"hello")
@@ -7,8 +7,8 @@
                 work(held.token)
                 held.check()
 
-Any thread may call. One thread runs trio, for all connections of this process. It renews sessions
-and updates subscriptions while the caller does other work.
+Calls are thread-safe. All connections in the process share one background trio thread, which renews
+sessions and updates subscriptions while the caller does other work.
 
 Threads cannot be cancelled, so a block continues when its lock is lost. `held.lost` then gives the
 reason, and both `held.check()` and the end of the block raise `SessionLost`. There are no default
@@ -71,20 +71,20 @@ V = TypeVar("V")
 
 
 class Held(facades.HeldFacade[ThreadCallers]):
-    """A key that is held; see `catalog.Held`."""
+    """A held lock; see `catalog.Held`."""
 
     write = blocking(locks.Held.write)
 
 
 class LiveSession(facades.SessionFacade[ThreadCallers]):
-    """A session that is renewed; see `catalog.LiveSession`."""
+    """An automatically renewed session; see `catalog.LiveSession`."""
 
     lock = context(locks.LiveSession.lock, Held)
     slot = context(locks.LiveSession.slot, Held)
 
 
 class KeptRow(facades.KeptRowFacade[ThreadCallers, T]):
-    """A row that this program holds; see `catalog.KeptRow`."""
+    """An ephemeral row held by this program; see `catalog.KeptRow`."""
 
     def put(self, row: T) -> None:
         """Replace the row, with the block's command. Raises the errors of `do`.
@@ -117,7 +117,7 @@ class Subscription(ThreadWatch[V | C], facades.SubscriptionFacade[V, C], Generic
 
     @property
     def age(self) -> float:
-        """Seconds since `view` was last known to be current; `inf` before the first answer."""
+        """Seconds since `view` was last known to be current; `inf` before the first response."""
         return self._callers.wait(immediate(lambda: self._subscription.age))
 
     def lookup(
@@ -129,9 +129,9 @@ class Subscription(ThreadWatch[V | C], facades.SubscriptionFacade[V, C], Generic
 
 
 class Catalog(Facade[ThreadCallers, R_co]):
-    """The methods of `catalog.Catalog`; made by `connect`.
+    """A connection with the methods of `catalog.Catalog`, created by `connect`.
 
-    They raise the same errors, and `NoServers` once the connection has ended.
+    The methods raise the same errors, plus `NoServers` once the connection is closed.
     """
 
     def at(self, datacenter: str) -> Catalog:
@@ -271,7 +271,7 @@ class Event(Facade[ThreadCallers, trio.Event]):
 
 
 class Agent(facades.AgentFacade, Catalog[agent.Agent]):
-    """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
+    """An in-process agent, created by `open_catalog`; see `catalog.Agent`."""
 
     inner: agent.Agent
 
@@ -282,7 +282,7 @@ class Agent(facades.AgentFacade, Catalog[agent.Agent]):
 
     @property
     def server(self) -> quorum.blocking.Server | None:
-        """The Raft server of this agent, once it runs."""
+        """This agent's Raft server, or `None` if it is not running one."""
         server = self.inner.server
         return None if server is None else quorum.blocking.Server(self.callers, server)
 

@@ -1,6 +1,6 @@
-"""The exceptions of the catalog. Those that `quorum` also raises are the same classes.
+"""The catalog's exceptions. Those shared with `quorum` are the same classes.
 
-    CatalogError        another name of `quorum.QuorumError`
+    CatalogError        an alias of `quorum.QuorumError`
     ├── Unavailable     it cannot be done now; nothing was written, and a retry is safe
     │   ├── NoLeader    no leader can be reached
     │   ├── NoServers   no agent that could answer can be reached
@@ -13,8 +13,8 @@
     ├── NotRegistered   a report for a service or check that is not registered with this agent
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
-    ├── SessionLost     a session or lock that ended before its block
-    ├── RowLost         a row of `Catalog.keep` that may have ended before its block
+    ├── SessionLost     a session or lock was lost before its block exited
+    ├── RowLost         a row of `Catalog.keep` may have been lost before its block exited
     ├── ConfigError     an invalid setting; nothing was started
     ├── StartError      the agent could not start: port in use, wrong directory, no address answers
     ├── AgentFailed     the agent had to stop: its disk failed, or there is a bug
@@ -40,7 +40,7 @@ from quorum.errors import (
 )
 
 CatalogError: TypeAlias = QuorumError
-"""The base class of the exceptions of both packages."""
+"""The base class of all `catalog` and `quorum` exceptions."""
 
 
 class NotRegistered(CatalogError, LookupError):
@@ -52,10 +52,10 @@ class NotRegistered(CatalogError, LookupError):
 
 
 class Refusal(enum.StrEnum):
-    """The codes of refusals that concern no single part of a registry. Parts have further codes."""
+    """General-purpose refusal codes. Each part of a registry may define more."""
 
     REFUSED = "refused"
-    """The method gave no other code."""
+    """The default code, used if the method specifies none."""
     CONFLICT = "conflict"
     """The modify index differs from the expected one, or an expectation of a transaction failed."""
     ID_TAKEN = "id or name taken"
@@ -67,14 +67,15 @@ class Refusal(enum.StrEnum):
 
 
 class Refused(Exception):
-    """A command or a query cannot be carried out. All that it has written to tables is undone.
+    """A command or query was refused. Any writes that it made to tables are rolled back.
 
-    The method raises this, and its caller gets it as a `quorum.CommandFailed` too. Read the state
-    before you retry: the same call is refused again until the cause has changed.
+    Raise this in a command or query. The exception that reaches the caller is also a
+    `quorum.CommandFailed`. Read the state before retrying: the same call will be refused until the
+    cause is resolved.
 
     Args:
-        detail: the reason and what to do, for people.
-        code: the reason for programs, such as "conflict".
+        detail: a human-readable reason, including what to do.
+        code: a machine-readable reason, such as "conflict".
 
     """
 
@@ -98,21 +99,22 @@ class SessionLost(CatalogError):
 class RowLost(CatalogError):
     """The row of a `Catalog.keep` block was removed, or could not be renewed in time.
 
-    An exclusive block is cancelled, because another process may get the row: stop the work that
-    depends on it, and enter a new block. Any other block goes on, and writes the row again.
+    An exclusive block is cancelled, because another process may take over the row: stop the work
+    that depends on it, and enter a new block. A non-exclusive block keeps running and rewrites the
+    row.
     """
 
 
 class StartError(CatalogError):
     """An agent could not start with its settings.
 
-    It is not running, and its directory is unchanged. The message gives the cause: a port in use, a
-    directory of another agent or cluster, or join addresses that do not answer.
+    The agent is not running, and its directory is unchanged. The message gives the cause: a port in
+    use, a directory that belongs to another agent or cluster, or join addresses that do not answer.
     """
 
 
 class AgentFailed(CatalogError):
-    """An agent had to stop while it ran.
+    """A running agent had to stop.
 
     Acknowledged writes are safe on the other servers. The message gives the cause; fix it, then
     restart the agent.
@@ -120,22 +122,22 @@ class AgentFailed(CatalogError):
 
 
 class NoLeader(Unavailable):
-    """The servers have no leader: too few of them are up or see each other.
+    """There is no leader, because too few servers are running or can reach each other.
 
-    Nothing was written. Retry in some seconds; if it stays so, see whether a majority of the
-    servers is running.
+    Nothing was written. Retry in a few seconds. If the error persists, check that a majority of the
+    servers are running.
     """
 
 
 class NoServers(Unavailable):
-    """No agent that could answer was reached.
+    """No agent that can handle the request is reachable.
 
-    Nothing was written. See whether the agents are running, and that the address is one of theirs.
+    Nothing was written. Check that the agents are running and that the address is correct.
     """
 
 
 class NoPath(Unavailable):
-    """No server of the data centre that was named is known, or none of them was reached.
+    """The requested data centre is unknown, or none of its servers is reachable.
 
     Nothing was written in either data centre. The message gives the cause and the server that was
     tried last. If the name is correct, check that the data centres are joined (`catalog join
@@ -163,7 +165,7 @@ class TokenNotFound(PermissionDenied):
 
 
 class ServersNeeded(CatalogError):
-    """The request needs servers, and the cluster is configured to have none.
+    """The request requires servers, but the cluster is serverless.
 
     Nothing was done, and a retry does not help. Start servers, and agents without `serverless`.
     """

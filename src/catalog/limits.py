@@ -23,17 +23,17 @@ META_VALUE_CHARS_MAX = 512
 OUTPUT_CHARS_MAX = 4096
 """Longer outputs and descriptions are cut, as in Consul."""
 SERVERS_MAX = 9
-"""The largest number of voters: more make each write slower, without a useful gain in safety."""
+"""The maximum number of voters. More would slow every write for little gain in safety."""
 VALUE_BYTES_MAX = 512 * 1024
-"""Size of a key's value; as in Consul."""
+"""The maximum size of a key's value in bytes, as in Consul."""
 STEPS_MAX = 128
-"""The number of steps in a transaction; as in Consul."""
+"""The maximum number of steps in a transaction, as in Consul."""
 LOCK_DELAY_SECONDS_MAX = 60.0
-"""The longest lock-delay; as in Consul."""
+"""The maximum lock delay in seconds, as in Consul."""
 WAIT_SECONDS_MAX = 600.0
-"""The longest time for which a read may wait for a change, as in Consul."""
+"""The maximum wait of a blocking query in seconds, as in Consul."""
 INTERVAL_SECONDS_MIN = 0.01
-"""The shortest interval, timeout or wait."""
+"""The minimum interval, timeout or wait, in seconds."""
 DURATION_SECONDS_MAX = 366 * 86400.0
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters, and halves of surrogate pairs, which UTF-8 cannot encode."""
@@ -58,12 +58,12 @@ def text_line(chars_max: int) -> Validator:
 
 
 check_name = text_line(NAME_CHARS_MAX)
-"""Names may contain spaces and other characters that DNS cannot represent: such names are found by
-all other means."""
+"""Validates a name. Spaces and other characters that DNS cannot represent are allowed; such names
+can be looked up through every interface except DNS."""
 
 
 def check_optional_name(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Do as `check_name`, but accept the empty string."""
+    """Validate a name like `check_name`, but also accept the empty string."""
     if value != "":
         check_name(self, attribute, value)
 
@@ -106,7 +106,7 @@ check_interval = duration_range(INTERVAL_SECONDS_MIN, DURATION_SECONDS_MAX, "366
 
 
 def check_text(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse everything but strings that can be encoded as UTF-8."""
+    """Accept only strings that can be encoded as UTF-8."""
     if not isinstance(value, str):
         raise TypeError(f"{field_name(self, attribute)} must be a str, not {value!r}")
     if not value.isascii() and SURROGATES.search(value):
@@ -161,7 +161,7 @@ def field_name(self: object, attribute: Attribute[Any]) -> str:
 
 
 def seconds(value: object) -> Any:
-    """Return a number of seconds as a float; `None` stays."""
+    """Convert a number of seconds to a float, passing `None` through."""
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, (float, int)):
@@ -172,7 +172,7 @@ def seconds(value: object) -> Any:
 
 
 def strings(value: object) -> tuple[Any, ...]:
-    """Return several strings as a tuple; refuse a single string, which is also iterable."""
+    """Convert an iterable of strings to a tuple. A bare string is rejected."""
     if isinstance(value, str) or not isinstance(value, (tuple, list, Iterable)):
         raise TypeError(f"expected several strings, as in ('blue', 'v2'), not {value!r}")
     return tuple(value)
@@ -205,7 +205,7 @@ def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -
 
 
 def clip(output: str) -> str:
-    """Return a text with at most `OUTPUT_CHARS_MAX` characters."""
+    """Truncate a string to at most `OUTPUT_CHARS_MAX` characters."""
     return output[:OUTPUT_CHARS_MAX] if isinstance(output, str) else output
 
 

@@ -1,8 +1,8 @@
-"""The insides of an agent, for programs that add an interface or a feature to it.
+"""Agent internals, for programs that add an interface or a feature.
 
-The `catalog` command is such a program: it has HTTP and DNS, prepared queries, a history and
-restores. A program that registers services or adds tables needs nothing from here. These names
-follow the implementation closely, so they change more often than those of the other modules.
+The `catalog` command is such a program: it adds HTTP, DNS, prepared queries, history and restores.
+A program that registers services or adds tables needs nothing from here. These names follow the
+implementation closely, so they change more often than those of the other modules.
 """
 
 from quorumkit._lazy import lazy_names

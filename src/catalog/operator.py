@@ -1,4 +1,4 @@
-"""The methods with which operators inspect and change a cluster, and their results.
+"""Operator methods for inspecting and changing a cluster, and their result types.
 
 Any agent answers them: `await catalog.call(Operator.health)`. The autopilot's configuration is
 replicated, so it is changed by `await catalog.do(Settings.set_autopilot, config)`.

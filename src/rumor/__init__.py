@@ -1,6 +1,6 @@
-"""Cluster membership and failure detection by gossip.
+"""Gossip-based cluster membership and failure detection.
 
-SWIM with Lifeguard's extensions, as a pure core and a driver for trio::
+An implementation of SWIM with the Lifeguard extensions, as a sans-IO core and a trio driver::
 
     import trio
     from rumor import Failed, Joined, open_agent

@@ -1,7 +1,7 @@
-"""Settings: seconds, bytes and limits, with presets for a LAN, a WAN and one machine.
+"""Gossip timing and limits, with presets for a LAN, a WAN and a single machine.
 
 All members of a cluster should use the same settings: a member that probes ten times faster than
-the others are configured to answer will accuse them. Times are seconds throughout.
+the others expect will falsely suspect them. All durations are in seconds.
 
 The names follow the papers: SWIM's protocol period is ``probe_interval``, and Lifeguard's alpha is
 ``suspicion_multiplier``.
@@ -20,7 +20,8 @@ RECORDS_BYTES_MAX = 16_384
 """The default limit for all records of one member."""
 
 RECORDS_BYTES_CEILING = 2 * 1024 * 1024
-"""The highest limit that a member may have. Copies may be this large, so limits may differ."""
+"""The upper bound on ``records_bytes_max``. Every member accepts copies of this size, so members
+may use different limits."""
 
 EVENTS_CEILING = 16_384
 """The most user events that a member may keep: one exchange must have room for all of them."""
@@ -110,58 +111,59 @@ class Tuning:
 
 @frozen(kw_only=True)
 class Config:
-    """The times and limits of an agent. The defaults are the LAN preset.
+    """An agent's timing and limits. Durations are in seconds; the defaults suit a LAN.
 
-    Raises :class:`~rumor.ConfigError` for values that make no sense, alone or together.
+    Raises :class:`~rumor.ConfigError` if a value is out of range or conflicts with another.
     """
 
     probe_interval: float = 1.0
-    """Time between two probes (the protocol period). Detection time and traffic follow from it;
-    0.1 to 10 s."""
+    """The time between probes (SWIM's protocol period), 0.1 to 10 s. It determines both detection
+    time and traffic."""
 
     probe_timeout: float = 0.5
-    """Timeout of a direct ping, after which helpers are asked. Set it above the 99th percentile of
-    the round trip time, and well below ``probe_interval``."""
+    """How long to wait for a direct ping before probing indirectly. Set it above the 99th
+    percentile round-trip time, and well below ``probe_interval``."""
 
     indirect_probes: int = 3
-    """Helpers asked when a ping stays unanswered (the paper's k)."""
+    """The number of members asked to probe indirectly when a ping times out (k in SWIM)."""
 
     suspicion_multiplier: float = 4.0
-    """Alpha: the shortest suspicion is alpha * max(1, log10(members)) * probe_interval. The
-    Lifeguard paper measures 5; 4 detects a sixth sooner at a few more false alarms."""
+    """Lifeguard's alpha: the minimum suspicion timeout is alpha * max(1, log10(members)) *
+    probe_interval. The paper evaluates 5; 4 detects failures a sixth sooner, with slightly more
+    false positives."""
 
     gossip_interval: float = 0.2
-    """Time between two rounds of gossip while updates wait to be sent."""
+    """The time between gossip rounds while updates are queued."""
 
     gossip_nodes: int = 3
     """The fan-out: the number of members to which each round of gossip is sent."""
 
     datagram_bytes_max: int = 1400
-    """Largest datagram; below the path's MTU, so that nothing is fragmented."""
+    """The maximum datagram size. Keep it below the path MTU to avoid fragmentation."""
 
     exchange_interval: float = 5.0
-    """Time between two push-pull exchanges with a random member; it repairs what gossip missed.
-    Grows by itself in clusters of more than 32 members. Equal lists cost about 100 bytes."""
+    """The time between push-pull exchanges with a random member, which repair what gossip missed.
+    It scales up automatically above 32 members. Comparing identical lists costs about 100 bytes."""
 
     reconnect_interval: float = 10.0
-    """Time between two attempts to reach a failed member or a lost seed. A member that is all
-    alone tries at every probe interval. For 60 intervals after a failure, attempts are four times
-    as frequent."""
+    """The time between attempts to reach a failed member or a lost seed. A member with no peers
+    retries every probe interval. For 60 intervals after a failure, attempts are four times as
+    frequent."""
 
     leave_timeout: float = 5.0
-    """Time for which ``leave`` waits until three members have acknowledged it."""
+    """How long ``leave`` waits for three members to acknowledge it."""
 
     tombstone_time: float = 86_400.0
-    """Time for which a failed or departed member stays in the list. After a longer partition only
-    seeds can connect both sides."""
+    """How long a failed or departed member stays in the member list. A partition that lasts longer
+    can heal only through seeds."""
 
     records_bytes_max: int = RECORDS_BYTES_MAX
-    """Size of all records that this member publishes, up to 2 MiB. Every member has a copy. A
-    catalog agent ignores it: see its ``gossip_services_bytes_max``."""
+    """The maximum total size of this member's published records, up to 2 MiB. Every member stores a
+    copy. A catalog agent uses ``gossip_services_bytes_max`` instead."""
 
     events_max: int = 512
-    """User events that are kept for members that have missed them, up to 16,384. ``broadcast``
-    raises an error while half as many wait to be sent."""
+    """The number of user events retained for members that missed them, up to 16,384. ``broadcast``
+    raises an error while half this many are queued for sending."""
 
     tuning: Tuning = field(factory=Tuning, repr=False)
 
@@ -190,8 +192,8 @@ class Config:
     def wan(cls) -> Self:
         """Return settings for distant members, with slower detection and less traffic.
 
-        They ask more helpers, because helpers at either end of a failed link between two sites
-        cannot help.
+        The preset uses more indirect probes, because helpers at either end of a failed link between
+        two sites cannot route around it.
         """
         return evolve(
             cls(),

@@ -1,9 +1,9 @@
-"""The exceptions of rumor; each message says what state things are in and what to do next.
+"""The exceptions that rumor raises. Each message describes the state and what to do next.
 
 RumorError
 ├── ConfigError            also a ValueError: a setting is out of its range, nothing was started
 ├── JoinFailed             no seed answered; the agent keeps its list and may try again
-├── MetaTooLarge           also a ValueError: the metadata exceeds its limit, the old stays
+├── MetaTooLarge           also a ValueError: the metadata exceeds its limit, nothing changed
 ├── RecordsTooLarge        also a ValueError: a record exceeds a limit, nothing was published
 ├── EventTooLarge          also a ValueError: the event exceeds its limits, it was not sent
 ├── QueryInvalid           also a ValueError: a query or answer is too long, or invalid
@@ -28,23 +28,23 @@ class RumorError(Exception):
 
 
 class ConfigError(RumorError, ValueError):
-    """A setting is invalid. Nothing was started; correct the setting that is named."""
+    """A setting is invalid. Nothing was started; the message names the setting to correct."""
 
 
 class JoinFailed(RumorError):
     """None of the seeds answered.
 
-    The agent runs on with the members that it knows, remembers the seeds, and goes on trying
-    them by itself. Check the addresses and the cluster's name, or call ``join`` again.
+    The agent keeps running with the members it knows, and retries the seeds in the background.
+    Check the addresses and the cluster name, or call ``join`` again.
     """
 
 
 class MetaTooLarge(RumorError, ValueError):
-    """The metadata exceeds its size limit. The old metadata stays; shorten the new one."""
+    """The new metadata exceeds the size limit. The existing metadata is unchanged."""
 
 
 class RecordsTooLarge(RumorError, ValueError):
-    """A key, or all records of a member together, exceed their limit. Nothing was published."""
+    """A key or the member's total record size exceeds its limit. Nothing was published."""
 
 
 class EventTooLarge(RumorError, ValueError):
@@ -56,10 +56,10 @@ class QueryInvalid(RumorError, ValueError):
 
 
 class KeysIncomplete(RumorError, ErrorWithOutcome):
-    """Not all living members have carried out a key operation, or it would lock some out.
+    """A key operation did not complete on every live member, or would lock some out.
 
-    All members still understand each other. `report` is the :class:`~rumor.KeyReport`: the answer
-    or the error of each member. `has_begun` is True if some members may have changed their keys.
+    All members can still communicate. `report` is a :class:`~rumor.KeyReport` with each member's
+    response or error. `has_begun` is true if some members may have changed their keys.
     """
 
     def __init__(self, message: str, report: object, *, has_begun: bool = False) -> None:
@@ -74,34 +74,34 @@ class NotFailed(RumorError, ValueError):
 
 
 class Overloaded(RumorError, ErrorWithOutcome):
-    """Too many events or queries are under way. Nothing was sent; try again in a second."""
+    """Too many events or queries are in flight. Nothing was sent; retry in a second."""
 
     outcome = "Nothing was sent."
 
 
 class AgentClosed(RumorError):
-    """The agent has left the cluster or was closed. It changed nothing; open a new agent."""
+    """The agent has left the cluster or was closed. Nothing changed; open a new agent."""
 
 
 class ProtocolError(RumorError):
-    """A peer's bytes break the protocol.
+    """Data received from a peer violates the protocol.
 
-    Raised by :mod:`rumor.wire._codec` only, before any state is touched. Drop the bytes; the driver
-    does so and counts them.
+    Only the codec in :mod:`rumor.wire` raises this, before any state changes. Drop the data, as the
+    built-in driver does after counting it.
     """
 
 
 class ForeignCluster(ProtocolError):
-    """The bytes are well formed but belong to a cluster of another name. Drop them."""
+    """A message is well formed but belongs to a cluster with a different name. Drop it."""
 
 
 class NoCommonVersion(ProtocolError):
-    """The peer speaks none of our versions of the protocol. Upgrade the older of the two."""
+    """The peer has no protocol version in common with this member. Upgrade the older of the two."""
 
 
 class NotAuthentic(ProtocolError):
-    """None of our keys authenticates the bytes for this cluster and purpose. They are dropped."""
+    """No installed key authenticates the message for this cluster and purpose. It is dropped."""
 
 
 class Replayed(NotAuthentic):
-    """The bytes are a recording, or were meant for another process. Drop them unread."""
+    """A message was replayed or was meant for another process. Drop it unread."""

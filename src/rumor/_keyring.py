@@ -1,18 +1,18 @@
-"""The symmetric keys with which the members of a cluster encrypt their messages.
+"""The symmetric keys that encrypt gossip.
 
-A keyring holds one *primary* key, which encrypts, and any number of others, which only decrypt.
-So the key of a running cluster is changed in three rounds, each finished everywhere before the
-next begins, and no packet is lost on the way::
+A keyring holds one *primary* key, which encrypts, and any number of others, which only decrypt. A
+running cluster can thus rotate its key without losing packets. Rotation takes three rounds, each
+completed everywhere before the next begins::
 
     ring.install(new)       # everywhere: decrypt with it
     ring.use(new)           # everywhere: encrypt with it
     ring.remove(old)        # everywhere: refuse packets with the old key
 
-The cipher is AES in Galois/Counter mode (NIST SP 800-38D) by the ``cryptography`` package, which is
-imported when the first keyring is made: ``pip install quorumkit[encryption]``.
+The cipher is AES in Galois/Counter mode (NIST SP 800-38D) from the ``cryptography`` package, which
+is imported when the first keyring is created: ``pip install quorumkit[encryption]``.
 
-Nonces are random and of 96 bits, so one key should seal no more than 2**32 packets: a cluster of
-1,000 members at rest takes weeks for that. Change the key now and then.
+Nonces are 96 random bits, so one key should seal at most 2**32 packets. An idle cluster of 1,000
+members takes weeks to send that many. Rotate the key periodically.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from typing import Any, Final
 from rumor._errors import ConfigError, NotAuthentic
 
 KEYS_MAX: Final = 8
-"""The limit on keys in a ring, because an invalid packet is tried with each of them."""
+"""The maximum number of keys in a keyring. An invalid packet is tried against every key."""
 
 KEY_BYTES: Final = (16, 24, 32)
-"""AES-128, AES-192, AES-256."""
+"""The valid key lengths in bytes, for AES-128, AES-192 and AES-256."""
 
 FINGERPRINT_BYTES: Final = 8
 
@@ -36,7 +36,7 @@ TAG_BYTES: Final = 16
 
 
 class Keyring:
-    """The keys of one agent; a change applies from the next packet on.
+    """An agent's gossip encryption keys. Changes take effect with the next packet.
 
     Keys are 16, 24 or 32 random bytes: see :meth:`new_key`. Raises
     :class:`~rumor.ConfigError` for anything else, and if ``cryptography`` is missing.
@@ -53,7 +53,7 @@ class Keyring:
 
     @staticmethod
     def new_key() -> bytes:
-        """Make a key of 32 bytes; give the same one to all members."""
+        """Generate a random 32-byte key to share among all members."""
         return secrets.token_bytes(32)
 
     @staticmethod
@@ -64,34 +64,34 @@ class Keyring:
 
     @staticmethod
     def fingerprint(key: bytes) -> str:
-        """Identify a key without revealing it, by the first bytes of its SHA-256."""
+        """Return a prefix of the key's SHA-256 hash, which identifies it without revealing it."""
         return sha256(key).digest()[:FINGERPRINT_BYTES].hex()
 
     @property
     def primary(self) -> bytes:
-        """The key that encrypts."""
+        """The key used for encryption."""
         return self._primary
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        """All keys that decrypt, in the order of their installation."""
+        """All keys accepted for decryption, in installation order."""
         return tuple(self._ciphers)
 
     def install(self, key: bytes) -> None:
-        """Decrypt with this key too; nothing happens if it is there already."""
+        """Add a decryption key. Does nothing if the key is already installed."""
         self.check(key)
         if len(self._ciphers) >= KEYS_MAX and key not in self._ciphers:
             raise ConfigError(f"there are {KEYS_MAX} keys already: remove one")
         self._ciphers.setdefault(key, _cipher(key))
 
     def use(self, key: bytes) -> None:
-        """Encrypt with this key from now on; it must have been installed."""
+        """Make an installed key the primary key."""
         if key not in self._ciphers:
             raise ConfigError("this key is not installed; the primary key is the same as before")
         self._primary = key
 
     def remove(self, key: bytes) -> None:
-        """Stop decrypting with this key; it must not be the primary key."""
+        """Remove a key, which must not be the primary key."""
         if key == self._primary:
             raise ConfigError("the primary key cannot be removed; use another one first")
         self._ciphers.pop(key, None)
@@ -104,7 +104,7 @@ class Keyring:
     def decrypt(self, nonce: bytes, sealed: bytes, label: bytes) -> bytes:
         """Decrypt data that was encrypted with one of the keys and bound to this label.
 
-        Raises :class:`~rumor.NotAuthentic` otherwise; the cipher says no more than that.
+        Raises :class:`~rumor.NotAuthentic` if authentication fails. The cipher gives no reason.
         """
         from cryptography.exceptions import InvalidTag  # noqa: PLC0415  # an optional dependency
 

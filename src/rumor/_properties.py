@@ -1,4 +1,4 @@
-"""Properties that other threads can read directly, because each is replaced as a whole."""
+"""Properties that other threads can read directly, because each is replaced atomically."""
 
 from __future__ import annotations
 

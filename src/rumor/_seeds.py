@@ -2,13 +2,13 @@
 
     ("10.0.0.1", 7946)                  an address
     ("gossip.example.org", 7946)        a host name: all of its A and AAAA records
-    "gossip.example.org:7946"           the same as one text
+    "gossip.example.org:7946"           the same as one string
     "_gossip._tcp.example.org"          the SRV records of a service (RFC 2782): hosts and ports
     find_members                        an async function that returns any of the above
 
-Seeds are kept as they were configured, and resolved at each attempt. So the agent finds members
-that have moved, and a name that does not resolve now may do so later. While a seed cannot be
-resolved, its last addresses are used. SRV records need the extra `quorumkit[dns]`.
+Seeds are stored as configured and resolved on every attempt. The agent can therefore find members
+that have moved, or whose names did not resolve at first. While a seed fails to resolve, its last
+known addresses are used. SRV records require the `quorumkit[dns]` extra.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from rumor._core.messages import Address
 from rumor._errors import ConfigError
 
 Discovery: TypeAlias = Callable[[], Awaitable[Iterable["Address | str"]]]
-"""An async function that returns seeds, for example from the API of a cloud."""
+"""An async function that returns seeds, for example from a cloud provider's API."""
 
 Seed: TypeAlias = Address | str | Discovery
-"""An `Address`, a text that names one, or a `Discovery`."""
+"""An `Address`, a ``"host:port"`` string, an SRV record name, or a `Discovery` function."""
 
 ADDRESSES_MAX: Final = 1_024
 """Addresses of one seed; more are ignored."""
@@ -43,7 +43,7 @@ STRAGGLER_SECONDS: Final = 2.0
 
 
 class ResolveError(Exception):
-    """A seed has no address now; the message says why."""
+    """A seed could not be resolved; the message says why."""
 
 
 def check_seed(seed: Seed) -> Seed:
@@ -64,7 +64,7 @@ def check_seed(seed: Seed) -> Seed:
 
 
 def seed_text(seed: Seed) -> str:
-    """Return a seed as text, for logs and errors."""
+    """Format a seed for logs and error messages."""
     if callable(seed):
         return getattr(seed, "__qualname__", type(seed).__qualname__)
     return seed if isinstance(seed, str) else format_address(seed)
@@ -76,10 +76,10 @@ def seed_checksum(seed: Seed) -> int:
 
 
 async def resolve(seed: Seed) -> list[Address]:
-    """Return all addresses of a seed.
+    """Resolve a seed to all of its addresses.
 
     Raises:
-        ResolveError: it has none, or the answer takes too long.
+        ResolveError: the seed has no addresses, or the lookup timed out.
 
     """
     try:

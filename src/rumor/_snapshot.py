@@ -1,8 +1,8 @@
-"""A member's snapshot file, which keeps known members and its own numbers across restarts.
+"""The snapshot file, which preserves a member's peers and counters across restarts.
 
 The file is a hint. Without it nothing is lost, but a restarted member needs a seed and its messages
-are accepted a little later. Records are appended, and the file is rewritten when it has become
-long::
+are accepted a little later. Records are appended, and the file is rewritten when it grows too
+large::
 
     RUMS2 ⏎
     length(4) crc32(4) [kind, field, …]          a CBOR item for each record
@@ -15,10 +15,10 @@ long::
     [5, name, series, count, clock]
                               the user events that the owner has delivered; a count of 0 removes it
 
-Appended records are not synced to the disk; a rewritten file is. If the process dies during a
-write, the last record is incomplete; if the machine crashes, more may be missing. Reading stops at
-the first damaged record, and the ones before it are used. A rewrite goes to another file, which
-then replaces the first.
+Appended records are not fsynced; a rewritten file is. If the process dies during a write, the last
+record is incomplete; if the machine crashes, more may be missing. Reading stops at the first
+damaged record, and the ones before it are used. A rewrite goes to a temporary file, which then
+replaces the original.
 """
 
 from __future__ import annotations

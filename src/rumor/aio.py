@@ -4,7 +4,7 @@
         async for event in events:
             print(event, len(await ada.members))
 
-One thread of the process runs trio for all of its agents. See `docs/raft/event-loops.md`.
+All agents in the process share one background trio thread. See `docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Question(QuestionProperties[AsyncioCallers]):
 
 
 Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
-"""The items of a subscription."""
+"""Any event that a subscription yields."""
 
 
 class Subscription(AsyncIterator[Event]):
@@ -60,7 +60,7 @@ class Subscription(AsyncIterator[Event]):
 
 
 class Poll(AsyncioIterator[Response]):
-    """A query of this agent and its answers, as they arrive; see `rumor.Poll`."""
+    """An iterator over the answers to a query; see `rumor.Poll`."""
 
     def __init__(self, callers: AsyncioCallers, poll: TrioPoll) -> None:
         super().__init__(callers, poll)
@@ -73,7 +73,7 @@ class Poll(AsyncioIterator[Response]):
 
 
 class ClusterKeys(Facade[AsyncioCallers, TrioClusterKeys]):
-    """The keys of the whole cluster; see `rumor.ClusterKeys`."""
+    """Cluster-wide key operations; see `rumor.ClusterKeys`."""
 
     list = awaited(TrioClusterKeys.list)
     install = awaited(TrioClusterKeys.install)
@@ -83,11 +83,11 @@ class ClusterKeys(Facade[AsyncioCallers, TrioClusterKeys]):
 
 
 class Agent(AgentProperties[AsyncioCallers]):
-    """A running member; see `rumor.Agent`. Made by `open_agent`."""
+    """A running cluster member, created by `open_agent`; see `rumor.Agent`."""
 
     @property
     def members(self) -> Coroutine[Any, Any, Mapping[Name, Member]]:
-        """All members that are known now; `await agent.members`. See `rumor.Agent.members`."""
+        """All known members by name; `await agent.members`. See `rumor.Agent.members`."""
         return self.callers.wait(immediate(lambda: self.inner.members))
 
     @property
@@ -97,7 +97,7 @@ class Agent(AgentProperties[AsyncioCallers]):
 
     @property
     def keys(self) -> ClusterKeys:
-        """The keys of the whole cluster; see `rumor.Agent.keys`."""
+        """Cluster-wide key operations; see `rumor.Agent.keys`."""
         return ClusterKeys(self.callers, self.inner.keys)
 
     async def join(self, seeds: Sequence[Seed]) -> int:

@@ -4,8 +4,8 @@
         for event in events:
             print(event, len(ada.members))
 
-Any thread may call; `fail_after` and `within` limit the time of a call. One thread of the process
-runs trio for all of its agents. See `docs/raft/event-loops.md`.
+Calls are thread-safe; use `fail_after` or `within` to set a timeout. All agents in the process
+share one background trio thread. See `docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Question(QuestionProperties[ThreadCallers]):
 
 
 Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
-"""The items of a subscription."""
+"""Any event that a subscription yields."""
 
 
 class Subscription(Iterator[Event]):
@@ -73,7 +73,7 @@ class Subscription(Iterator[Event]):
 
 
 class Poll(ThreadIterator[Response]):
-    """A query of this agent and its answers, as they arrive; see `rumor.Poll`."""
+    """An iterator over the answers to a query; see `rumor.Poll`."""
 
     def __init__(self, callers: ThreadCallers, poll: TrioPoll) -> None:
         super().__init__(callers, poll)
@@ -86,7 +86,7 @@ class Poll(ThreadIterator[Response]):
 
 
 class ClusterKeys(Facade[ThreadCallers, TrioClusterKeys]):
-    """The keys of the whole cluster; see `rumor.ClusterKeys`."""
+    """Cluster-wide key operations; see `rumor.ClusterKeys`."""
 
     list = blocking(TrioClusterKeys.list)
     install = blocking(TrioClusterKeys.install)
@@ -96,11 +96,11 @@ class ClusterKeys(Facade[ThreadCallers, TrioClusterKeys]):
 
 
 class Agent(AgentProperties[ThreadCallers]):
-    """A running member; see `rumor.Agent`. Made by `open_agent`."""
+    """A running cluster member, created by `open_agent`; see `rumor.Agent`."""
 
     @property
     def members(self) -> Mapping[Name, Member]:
-        """All members that are known now. See `rumor.Agent.members`."""
+        """All known members by name. See `rumor.Agent.members`."""
         return self.callers.wait(immediate(lambda: self.inner.members))
 
     @property
@@ -110,7 +110,7 @@ class Agent(AgentProperties[ThreadCallers]):
 
     @property
     def keys(self) -> ClusterKeys:
-        """The keys of the whole cluster; see `rumor.Agent.keys`."""
+        """Cluster-wide key operations; see `rumor.Agent.keys`."""
         return ClusterKeys(self.callers, self.inner.keys)
 
     def join(self, seeds: Sequence[Seed]) -> int:

@@ -1,8 +1,8 @@
-"""The protocol without I/O, clock or global randomness: events go in, effects come out.
+"""The deterministic, sans-IO protocol core: events go in, effects come out.
 
 `Swim.step` takes events, such as `Received`, and returns effects, such as `Send`, which a driver
 performs. `rumor.wire` turns messages into bytes. Neither imports trio. docs/reference/drivers.md
-states the contract of a driver, and examples/gossip_cores.py is one for asyncio.
+specifies what a driver must do, and examples/gossip_cores.py implements one for asyncio.
 """
 
 from quorumkit._lazy import lazy_names

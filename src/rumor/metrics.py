@@ -1,4 +1,4 @@
-"""An agent's state and counters for Prometheus; needs the extra `quorumkit[metrics]`.
+"""Prometheus metrics for an agent. Requires the `quorumkit[metrics]` extra.
 
 Register a collector for each agent of the process, and expose the registry as usual::
 
@@ -9,8 +9,8 @@ Register a collector for each agent of the process, and expose the registry as u
             start_http_server(9100)
             ...
 
-The agents of `rumor.aio` and `rumor.blocking` can be exported too. All names begin with `rumor_`
-and have the label `agent`. Metrics are read when they are asked for.
+The agents of `rumor.aio` and `rumor.blocking` can be exported too. Every metric has the prefix
+`rumor_` and an `agent` label. Values are read at scrape time.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ HEALTHS: Final = ("alive", "suspect", "dead", "left")
 
 
 class AgentCollector(Collector):
-    """Gives a registry the metrics of one agent, labelled with its name."""
+    """A Prometheus collector for one agent's metrics, labelled with the agent's name."""
 
     def __init__(self, agent: Agent | AgentProperties[Any]) -> None:
         self._agent = agent.inner if isinstance(agent, AgentProperties) else agent
@@ -63,7 +63,7 @@ class AgentCollector(Collector):
 
 @contextmanager
 def exported(agent: Agent | AgentProperties[Any], registry: CollectorRegistry) -> Iterator[None]:
-    """Register an agent for the `with` block."""
+    """Export an agent's metrics to `registry` for the duration of a `with` block."""
     with collected(AgentCollector(agent), registry):
         yield
 

@@ -69,19 +69,19 @@ class KeptRow(Generic[Row]):
         self._block_ended = trio.Event()
 
     def seconds_left(self) -> float:
-        """Return the time for which the row will not expire, even without another renewal."""
+        """Return how many seconds the row will last without another renewal."""
         return self._lease.seconds_left()
 
     @property
     def lost(self) -> str:
-        """The reason why the row may be gone at present; empty while it is kept."""
+        """Why the row may currently be missing, or an empty string while it is held."""
         if self.seconds_left():
             return ""
         reason = self._reason or f"it was not renewed in time: {self._renewal.problem}"
         return f"row {self.key!r} of {self._command.__qualname__} is not kept; {reason}"
 
     def check(self) -> None:
-        """Raise `RowLost` while the row is `lost`. An exclusive block in a thread needs this."""
+        """Raise `RowLost` if the row is `lost`. Threads must poll this in an exclusive block."""
         if lost := self.lost:
             raise RowLost(lost)
 

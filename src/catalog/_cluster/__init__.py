@@ -1,5 +1,5 @@
 """Forms and repairs the cluster of any replicated class: members, bootstrap, autopilot, keys.
 
-Start reading at `membership.py`. Nothing here knows the registry, so `catalog.open_replica` uses
-the same code.
+Start reading at `membership.py`. Nothing here depends on the registry, so `catalog.open_replica`
+uses the same code.
 """

@@ -1,19 +1,19 @@
 """The autopilot's rules: which servers should be voters.
 
-Raft can change its configuration, and leaves open when to do so. Here the leader decides, by the
-rules of Consul's autopilot, from what gossip and Raft know about each server. It makes one change
-at a time, and each is safe by itself (joint consensus):
+Raft specifies how to change the configuration, but not when. Here the leader decides, by the rules
+of Consul's autopilot, from what gossip and Raft know about each server. It makes one change at a
+time, and each is safe by itself (joint consensus):
 
 * A server of the cluster that responds, and is not in the configuration, becomes a *learner*: it
-  receives the log and does not vote (thesis 4.2.1). One that lacks a command of the cluster is
-  neither added nor promoted.
-* A learner that has been *healthy* for some time becomes a voter. Each server says itself whether
-  it is healthy, by the rules of `quorum.health`.
+  receives the log and does not vote (thesis 4.2.1). A server that lacks one of the cluster's
+  commands is neither added nor promoted.
+* A learner that has been *healthy* for some time becomes a voter. Each server reports its own
+  health, by the rules of `quorum.health`.
 * If a voter is silent at that time, the new one takes its place, in the same change. A lost voter
   is never removed otherwise: the quorum would shrink with each failure. So the promotion waits
   until each voter is silent, or has answered since the learner became healthy.
-* The servers that have *left* are removed at once and together, also the leader: they wait only
-  briefly, and may be a majority. A learner that gossip has lost is removed, too.
+* Servers that have *left*, even the leader, are removed immediately in a single change: they wait
+  only briefly, and may be a majority. A learner that gossip has lost is removed, too.
 
 A voter that returns with an empty disk needs no change: Raft sends it the state, and then counts
 its vote again. No removal leaves the healthy voters without a majority.

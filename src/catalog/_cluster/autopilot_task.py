@@ -1,8 +1,7 @@
-"""The autopilot: it measures all servers, decides, and changes the Raft configuration.
+"""The autopilot task, which monitors the servers and changes the Raft configuration.
 
-`catalog._cluster.autopilot` has the rules. They are applied while this server leads: at intervals,
-when it becomes leader, and when gossip changes. Requests of operators use the same lock, so that
-two changes never overlap.
+The leader applies the rules in `catalog._cluster.autopilot` on election, on gossip changes and
+periodically. Operator requests take the same lock, so changes never overlap.
 """
 
 from __future__ import annotations

@@ -1,18 +1,18 @@
 """The initial servers bootstrap a cluster together, and later servers join it.
 
 Raft starts with a configuration that all of its servers share. The paper does not say where it
-comes from, and a mistake there is the worst of all: two sets of voters that each have a majority,
+comes from, and a mistake there causes split brain: two sets of voters that each have a majority,
 and both acknowledge writes.
 
-So a server that is to bootstrap a cluster of N servers takes three steps. It saves each one before
-it publishes it by gossip:
+Bootstrapping a cluster of N servers therefore takes three steps. A server persists each step before
+publishing it by gossip:
 
 1. It waits until gossip shows exactly N servers of its data centre that expect N servers. It
    *proposes* this set of names, and replaces the proposal whenever gossip shows another such set.
    Once all members propose its set (or one has locked it), it *locks* the set, and never another.
 2. It publishes a digest of the set, and waits until all members of the set have published the same
-   one (or one of them has reached step 3). It does without members that have failed meanwhile, if
-   the others are a majority.
+   one (or one of them has reached step 3). It proceeds without members that have failed meanwhile,
+   if the others are a majority.
 3. A majority has locked the set for good. The set is *agreed*, and Raft starts with it.
 
 A server can safely give up a proposal, because steps 2 and 3 count only locks. Proposals exist to
@@ -27,14 +27,14 @@ do servers with and without access control.
 Raft does the rest (`quorum._core.extensions.identity`). It gives the cluster its ID, and tells a
 server that has lost its disk from the one that had its name before.
 
-Every agent publishes that ID and remembers it, also a client agent and a server without data. A
-server that has heard of an ID never takes the steps above. It asks the leader to admit it,
-and then takes part in Raft with an empty log (`catalog._cluster.autopilot`).
+Every agent publishes that ID and remembers it, even a client agent or a server without data. A
+server that has heard of an ID never takes the steps above. It asks the leader to admit it, and then
+takes part in Raft with an empty log (`catalog._cluster.autopilot`).
 
-A sole founder (N is 1) needs no other server. If it has lost its disk, it could therefore found a
-second cluster while its first one lives on. To prevent that, the other servers keep calling it
-while it is gone, and it listens for such a call before step 3. If the other servers are down too,
-the founder cannot distinguish this from its first start. So they log a warning as long as it has
+A server that bootstraps alone (N is 1) needs no peers. After losing its disk, it could therefore
+bootstrap a second cluster while the first is still running. To prevent this, the other servers keep
+contacting it while it is gone, and it listens for them before step 3. If they are down too, it
+cannot tell the situation from its first start, so they log a warning for as long as it has
 `bootstrap_expect=1`.
 """
 

@@ -12,7 +12,7 @@
     ├── registrations    see `catalog._node.local.persistence`
     └── raft/            see `quorum.storage`
 
-The progress of the bootstrap is on the disk before others learn of it.
+Bootstrap progress is persisted before it is announced.
 """
 
 from __future__ import annotations

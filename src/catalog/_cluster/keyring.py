@@ -1,13 +1,15 @@
-"""Gossip keys: one request changes those of all agents, which keep them for a restart.
+"""Cluster-wide changes to the gossip keys, which each agent persists across restarts.
 
     data_dir/keyring.json       {"encrypt": fingerprint of the setting, "keys": [base64, ...]}
     data_dir/keyring-wan.json   the same for gossip between data centres
 
-The first key encrypts, and all of them decrypt. The file is written when the keys are changed by a
-request to the whole cluster, before the agent confirms it. As long as the setting `encrypt` (or
-`encrypt_wan`) is the same as then, the keys in the file are used: otherwise an agent would return
-with a key that the cluster has given up. If the setting was changed since then, it is used, and the
-keys in the file only decrypt. So a wrong key can be corrected in the configuration.
+The first key encrypts, and all keys decrypt. An agent writes the file before it acknowledges a
+cluster-wide key change.
+
+The file takes precedence as long as the `encrypt` (or `encrypt_wan`) setting is unchanged;
+otherwise an agent would restart with a key that the cluster has retired. If the setting has
+changed, it becomes the primary key and the saved keys only decrypt. This lets an operator correct a
+wrong key in the configuration.
 """
 
 from __future__ import annotations

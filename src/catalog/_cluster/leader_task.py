@@ -1,4 +1,4 @@
-"""Work that only the leader does: when it becomes leader, after changes, and at intervals."""
+"""Leader-only work, which runs on election, after changes and periodically."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The agents that this one knows: the members of the gossip pool with their metadata.
+"""The known agents: members of the gossip pool and their metadata.
 
-Each one is decoded only when it changes, because every request uses them. Members with invalid
+Every request uses this list, so a member is decoded only when it changes. Members with invalid
 metadata are ignored and logged.
 """
 

@@ -1,6 +1,6 @@
 """An agent's membership in its cluster: gossip, joining, the bootstrap of Raft, and leaving.
 
-It does not know what the servers replicate. Any class of `quorum` can use it:
+Membership is independent of what the servers replicate, so any `quorum` class can use it:
 
     async with open_membership(config, network, home, random=random, kind=OBJECT) as membership:
         await membership.join()
@@ -149,13 +149,13 @@ class Membership:
         | None = None,
         **options: Any,
     ) -> AsyncIterator[FormedServer[S]]:
-        """Bootstrap a cluster or be admitted to one, however long that takes; then run a replica.
+        """Wait indefinitely to bootstrap or join a cluster, then run a replica.
 
         Args:
             state: a new replicated object.
-            waiting: is called with a description of what the server waits for.
+            waiting: called with a description of what the server is waiting for.
             settings: returns the autopilot's configuration, if the object has one.
-            options: further arguments of `quorum.lowlevel.open_replica`.
+            options: passed to `quorum.lowlevel.open_replica`.
 
         """
         config, home, network, status = self.config, self._home, self.network, self.status
@@ -200,8 +200,8 @@ class Membership:
     async def follow(self, formed: FormedServer[Any]) -> str:
         """Publish a server's cluster ID, and pass the addresses from gossip to its Raft links.
 
-        Return only if a recovery has replaced the server's cluster, with a text that says so. The
-        server's data must not be used from then on.
+        Returns only if a recovery has replaced the server's cluster. The result is a message
+        explaining this, and the server's data must no longer be used.
         """
         identity, home, server = self.agents.identity, self._home, formed.replica.server
         async with background_tasks() as nursery:
@@ -230,7 +230,7 @@ class Membership:
         return text
 
     async def leave(self, *, voter: bool) -> None:
-        """Tell the others that this agent is gone; a `voter` stays until they have removed it."""
+        """Announce that this agent is leaving. A `voter` waits until it has been removed."""
         await self.gossip.leave()
         if voter:
             with trio.move_on_after(REMOVAL_SECONDS_MAX):
@@ -245,7 +245,7 @@ class Membership:
     @offers.offered()
     @needs(Need("agent", WRITE))
     async def join_gossip(self, _caller: Caller, addresses: tuple[str, ...]) -> int:
-        """Join the agents at these addresses; return the number of those that answered."""
+        """Join the agents at these addresses, and return how many responded."""
         try:
             return await self.gossip.join(addresses)
         except rumor.JoinFailed as error:
@@ -281,10 +281,11 @@ class Membership:
         *,
         force: bool = False,
     ) -> KeysReport:
-        """Change the gossip keys of all agents of the data centre, and report who has which.
+        """Change the gossip keys on every agent in the data centre, and report who holds which.
 
-        `key` has 32, 24 or 16 random bytes. With `force`, the keys change although that locks out
-        nodes that gossip does not reach now. `Unavailable` names agents that missed the change.
+        `key` must be 16, 24 or 32 random bytes. `force` changes the keys even if that locks out
+        nodes that are currently unreachable. If any agents miss the change, `Unavailable` names
+        them.
         """
         expected = self.cataloged_agents and partial(self.cataloged_agents, caller.token)
         return await change_keys(

@@ -1,9 +1,9 @@
 """The metadata that agents send by gossip.
 
-It is a small map of texts for each member: its role, its data centre, its cluster ID, the user's
-own metadata, and for servers the data that `catalog._cluster.bootstrap` needs. The address is that
-of gossip, because an agent has one port for all protocols. The name of a member is also that of its
-node and of its Raft server.
+Each member publishes a small map of strings: its role, its data centre, its cluster ID, the user's
+own metadata, and for servers the data that `catalog._cluster.bootstrap` needs. The gossip address
+serves all protocols, because they share one port. A member, its node and its Raft server share one
+name.
 """
 
 from __future__ import annotations

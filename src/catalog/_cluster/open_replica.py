@@ -1,8 +1,8 @@
-"""A replicated object on servers that form and repair their cluster by themselves.
+"""A replicated object on servers that form and repair their cluster automatically.
 
-`quorum.serve` needs a fixed list of servers. Here they find each other by gossip, and the
-bootstrap and the autopilot are those of every registry (`catalog._cluster`). One port carries
-gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
+`quorum.serve` needs a fixed list of servers. Here they find each other by gossip, and use the same
+bootstrap and autopilot as a registry (`catalog._cluster`). One port carries gossip, Raft, the
+clients of `quorum.connect`, and operator requests.
 """
 
 from __future__ import annotations
@@ -42,11 +42,12 @@ PUBLIC: Final = frozenset({Need("operator", READ), Need("agent", READ)})
 async def open_replica(
     config: AgentConfig, state: S, *, discover: rumor.Discovery | None = None, **options: Any
 ) -> AsyncIterator[quorum.Replica[S]]:
-    """Run a server with a replicated object for as long as the `async with` block.
+    """Run a server for a replicated object for the duration of an `async with` block.
 
-    The block begins when the server belongs to a cluster: once `config.bootstrap_expect` servers
-    have found each other, or an existing cluster has admitted it. Until then the log says what it
-    waits for. A new server becomes a voter by itself, and takes the place of a dead one.
+    The block is entered when the server belongs to a cluster: once `config.bootstrap_expect`
+    servers have found each other, or an existing cluster has admitted it. Until then the log says
+    what it is waiting for. A new server is promoted to voter automatically, replacing a dead voter
+    if there is one.
 
     Args:
         config: the settings of a server (`server=True`), without access control or `bind_wan`.
@@ -56,12 +57,12 @@ async def open_replica(
         options: `check` and `timeout`; see `quorum.lowlevel.open_replica`.
 
     Raises:
-        ConfigError: the settings ask for something that a replicated object does not have, or the
+        ConfigError: the settings ask for a feature that replicated objects do not support, or the
             server would be open to other machines without a secret, TLS or `insecure`.
         StartError: the port is in use, the directory belongs to another server, or no address in
             `config.join` answers.
-        AgentFailed: an older server has the same name, or this one has the data from before a
-            recovery of its cluster; the block was cancelled.
+        AgentFailed: an older server has the same name, or this server's data predates a cluster
+            recovery; the block was cancelled.
         quorum.QuorumError: the Raft server has failed; see `quorum.lowlevel.open_server`.
 
     """

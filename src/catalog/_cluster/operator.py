@@ -1,7 +1,7 @@
-"""The calls about the servers: the Raft configuration, the leadership, and the autopilot.
+"""Operator calls for the Raft configuration, leadership and the autopilot.
 
-Every agent offers them. One that cannot answer asks the servers in turn with `forward=False`, so
-that each answers itself or raises `NoLeader`, until it has found the leader.
+Every agent offers these calls. An agent that cannot answer finds the leader by trying each server
+with `forward=False`, which makes the server either answer or raise `NoLeader`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ PAUSE_SECONDS: Final = (0.02, 0.25)
 
 
 class Operator:
-    """Answers operators, at any agent. The calls raise `NoLeader` if they need one in vain."""
+    """Operator calls, offered by every agent. Calls that need a leader may raise `NoLeader`."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class Operator:
     async def peers(
         self, caller: Caller, *, stale: bool = False, forward: bool = True
     ) -> PeersReport:
-        """Return the Raft configuration; with `stale` that of any server, also without a leader."""
+        """Return the Raft configuration. With `stale`, any server answers, even with no leader."""
 
         async def here(autopilot: Autopilot, server: quorum.Server) -> PeersReport:
             if not stale:
@@ -72,7 +72,7 @@ class Operator:
     async def health(
         self, caller: Caller, *, stale: bool = False, forward: bool = True
     ) -> HealthReport:
-        """Return the health of all servers, as the leader sees it, or with `stale` any server."""
+        """Return the leader's view of server health, or with `stale` any server's view."""
 
         async def here(autopilot: Autopilot, server: quorum.Server) -> HealthReport:
             if not stale:
@@ -100,7 +100,7 @@ class Operator:
     async def remove_peer(self, caller: Caller, name: str, *, forward: bool = True) -> int:
         """Remove a server from the Raft configuration; return the new configuration's index.
 
-        Stop the server first: one that still runs is admitted again.
+        Stop the server first, or it will be admitted again.
         """
 
         async def here(autopilot: Autopilot, _server: quorum.Server) -> int:
@@ -113,7 +113,7 @@ class Operator:
     async def transfer_leadership(
         self, caller: Caller, to: str | None = None, *, forward: bool = True
     ) -> str:
-        """Make a voter the leader, by default the one with the longest log; return its name."""
+        """Transfer leadership, by default to the voter with the longest log. Return its name."""
 
         async def here(autopilot: Autopilot, _server: quorum.Server) -> str:
             return await autopilot.transfer(to)
@@ -145,7 +145,7 @@ class Operator:
         await self._run(caller, Operator.admit, here, forward=forward, **arguments)
 
     async def wait_leader(self) -> str:
-        """Wait until a leader answers, however long that takes, and return its name."""
+        """Wait indefinitely for a leader to respond, and return its name."""
         while True:
             with suppress(Unavailable):
                 for peer in (await self.peers(UNRESTRICTED)).peers:

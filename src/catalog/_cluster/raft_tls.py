@@ -1,4 +1,4 @@
-"""TLS between Raft servers: each end proves its name, and that it has the role of a server."""
+"""TLS between Raft servers, in which each end proves its name and its server role."""
 
 from __future__ import annotations
 

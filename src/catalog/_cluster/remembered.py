@@ -1,7 +1,7 @@
-"""The cluster and the members that an agent remembers on its disk.
+"""The cluster ID and member list that an agent persists.
 
-The members are needed after a restart, if no seed answers. Each call names the member and the
-cluster ID. So if another agent has taken over the address meanwhile, it ignores the call.
+After a restart, the agent contacts the saved members if no seed responds. Each call names the
+member and the cluster ID, so a different agent that has taken over the address ignores it.
 """
 
 from __future__ import annotations

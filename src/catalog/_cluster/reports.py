@@ -1,4 +1,4 @@
-"""The reports for operators about the servers: the Raft configuration, and their health."""
+"""Operator reports on the Raft configuration and server health."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class Peer:
 
     name: str
     address: str
-    """`host:port`; empty: gossip does not know the server."""
+    """The server's `host:port`, or empty if gossip does not know it."""
     voter: bool
     leader: bool
 
@@ -21,7 +21,7 @@ class PeersReport:
     """The Raft configuration."""
 
     index: int
-    """The index of its log entry."""
+    """The log index of the configuration."""
     peers: tuple[Peer, ...]
 
 
@@ -31,24 +31,25 @@ class ServerHealth:
 
     name: str
     address: str
-    """`host:port`; empty: gossip does not know the server."""
+    """The server's `host:port`, or empty if gossip does not know it."""
     standing: str
-    """Its gossip state: alive, lost (failed, or without this cluster's data), left or unknown."""
+    """The server's gossip state: alive, lost (failed, or without this cluster's data), left or
+    unknown."""
     leader: bool
     voter: bool
     learner: bool
     healthy: bool
-    """True if it is ready, or a learner that lacks only its vote."""
+    """True if the server is ready, or is a learner that only awaits promotion."""
     stable: float
     """Seconds since `healthy` last changed."""
     contact: float | None
-    """Seconds since the server last answered the leader; `None`: it never did."""
+    """Seconds since the server last responded to the leader, or `None` if it never has."""
     last_index: int | None
-    """The last log entry at which the server's log is known to equal the leader's."""
+    """The highest index at which the server's log is known to match the leader's."""
     term: int | None
-    """The leader's term if the server has answered in it."""
+    """The leader's term, if the server has responded during that term."""
     problem: str = ""
-    """The reason why it is not healthy."""
+    """Why the server is unhealthy."""
 
 
 @frozen
@@ -58,11 +59,11 @@ class HealthReport:
     healthy: bool
     """True if all servers in the Raft configuration are healthy, and none is `conflicting`."""
     failure_tolerance: int
-    """The number of healthy voters that can fail before the majority is lost; negative if it is
+    """The number of healthy voters that can fail without losing quorum; negative if quorum is
     already lost."""
     tolerance_expected: int
-    """The failure tolerance that the cluster should reach: with all its servers as healthy voters,
-    and with at least `voters_min` of them.
+    """The failure tolerance that the cluster would have if all of its servers, and at least
+    `voters_min`, were healthy voters.
 
     Two servers tolerate no failure, but are given 1 here, so that they always fall short.
     """

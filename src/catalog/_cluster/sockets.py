@@ -1,4 +1,4 @@
-"""The network of an agent on this machine: one port for gossip, Raft and requests."""
+"""An agent's sockets: one port for gossip, Raft and requests."""
 
 from __future__ import annotations
 

@@ -28,19 +28,19 @@ class AgentStatus:
     _agents: KnownAgents
     _home: DataDirectory
     state: quorum.Server | str = "the servers have not found each other yet"
-    """The Raft server while it runs, or else the reason why it does not."""
+    """The running Raft server, or the reason why it is not running."""
     command_names: tuple[str, ...] = ()
     """The commands of the class that the server replicates."""
     count_services: Callable[[], int] = int
     needs_token: Callable[[], bool] = bool
     why_not_serving: Callable[[], str] = str
-    """Returns why the running server takes no calls of users yet; empty if it does."""
+    """Returns why the running server is not serving clients yet, or an empty string if it is."""
     instance: str = Factory(lambda: uuid4().hex)
     """See `AgentInfo.instance`."""
     lacking: dict[str, str] = Factory(dict)
-    """By name, the servers that the autopilot here does not admit, each with the reason."""
+    """The servers that the local autopilot refuses to admit, as `{name: reason}`."""
     last_exclusion: str = ""
-    """The leader's last answer to the question why it does not admit this server."""
+    """The leader's most recent reason for not admitting this server."""
     _started: float = Factory(trio.current_time)
 
     @property
@@ -59,14 +59,14 @@ class AgentStatus:
         return "" if self.server is None or self.server.leader else self.last_exclusion
 
     def activity(self) -> str:
-        """Return "running", or what the agent waits for."""
+        """Return "running", or what the agent is waiting for."""
         if self._config.server:
             return self.state if isinstance(self.state, str) else self.exclusion or "running"
         is_served = self._config.serverless or self._agents.servers
         return "running" if is_served else "no server is known"
 
     def why_not_ready(self) -> str:
-        """See `ready`."""
+        """Return why the agent is not ready, or an empty string; see `ready`."""
         if (activity := self.activity()) != "running":
             return activity
         if self.server is None:
@@ -76,7 +76,7 @@ class AgentStatus:
         return health.check(self.server.statistics()).why or self.why_not_serving()
 
     def describe(self) -> AgentInfo:
-        """See `info`."""
+        """Return a summary of the agent; see `info`."""
         config, known, server = self._config, self._agents.known, self.server
         info = AgentInfo(
             name=config.name,
@@ -119,10 +119,10 @@ class AgentStatus:
 
     @offered(to_anyone=True)
     async def ready(self, _caller: Caller, name: str = "") -> str:
-        """Return the reason why the agent is not ready; empty if it is.
+        """Return why the agent is not ready, or an empty string if it is.
 
-        For a server this is the judgement of `quorum.health`. Another agent is ready once it knows
-        a server. `name` is the agent that is meant, because another may have its address by now.
+        A server's readiness comes from `quorum.health`. A client agent is ready once it knows a
+        server. `name` identifies the intended agent, in case another has taken over its address.
         """
         own = self._config.name
         return self.why_not_ready() if name in ("", own) else f"{own} has its address now"
@@ -130,13 +130,13 @@ class AgentStatus:
     @offered()
     @needs(Need("agent", READ))
     async def inspect(self, _caller: Caller) -> AgentDetails:
-        """Describe the agent. Interfaces also call this to check the permission for its log."""
+        """Describe the agent. Interfaces also call this to authorize access to its log."""
         return AgentDetails(self.describe(), self._agents.me.to_member())
 
     @offered(any_datacenter=True)
     @needs(Need("operator", READ))
     async def inspect_cluster(self, _caller: Caller) -> AgentInfo:
-        """Like `info`, but it needs the permission of an operator, which interfaces check so."""
+        """Return `info`, but require operator permission. Interfaces use this to check for it."""
         return self.describe()
 
     @offered(to_anyone=True, servers_only=True)
@@ -146,7 +146,7 @@ class AgentStatus:
 
     @offered(to_anyone=True, servers_only=True)
     async def why_excluded(self, _caller: Caller, name: str) -> str:
-        """Return why this server, if it leads, does not admit another one; or else ""."""
+        """Return why this server, as leader, refuses to admit `name`, or an empty string."""
         return self.lacking.get(name, "") if self.server and self.server.is_leader else ""
 
 

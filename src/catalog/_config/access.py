@@ -1,4 +1,4 @@
-"""Settings of access control: the table `[acl]` of the configuration file."""
+"""Access control settings: the `[acl]` table of the configuration file."""
 
 from __future__ import annotations
 
@@ -48,42 +48,44 @@ def optional_path(value: Path | str | None) -> Path | None:
 class AccessConfig:
     """Access control settings; see docs/registries/access-control.md.
 
-    `enabled`, `default_policy`, `report_only` and `primary_datacenter` are first values: a cluster
-    takes them from the first server that enables access control. From then on all agents follow the
-    cluster, and only `Tokens.set_enforcement` (`catalog acl mode`) changes them.
+    `enabled`, `default_policy`, `report_only` and `primary_datacenter` are initial values: a
+    cluster takes them from the first server that enables access control. From then on all agents
+    follow the cluster, and only `Tokens.set_enforcement` (`catalog acl mode`) changes them.
     """
 
     enabled: bool = field(default=False, validator=instance_of(bool))
-    """Check the token of each request. Like the next two and `primary_datacenter`, this is only a
-    new cluster's first value; `catalog acl mode` changes it later."""
+    """Check the token on every request. Like `default_policy`, `report_only` and
+    `primary_datacenter`, this only initializes a new cluster; use `catalog acl mode` to change it
+    later."""
     default_policy: str = field(default="allow", validator=_check_default)
-    """The decision when no rule matches: `allow` or `deny`. It never gives access to tokens and
+    """The decision when no rule matches: `allow` or `deny`. It never grants access to tokens and
     policies, nor to snapshots, which contain them."""
     report_only: bool = field(default=False, validator=instance_of(bool))
-    """Log each request that would be denied, and carry it out. Tokens, policies and snapshots are
-    protected all the same."""
+    """Log requests that would be denied, but allow them. Tokens, policies and snapshots remain
+    protected."""
     initial_management: str = _secret()
-    """For servers: the secret of a token that may do everything. The leader creates it."""
+    """Servers only: the secret of a management token, which the leader creates."""
     agent: str = _secret()
-    """The token for the agent's own work: its node, and removing services. Servers use
-    `initial_management` if there is neither this nor `default`."""
+    """The token that the agent uses to update its node and deregister services. Servers fall back
+    to `initial_management` if neither this nor `default` is set."""
     default: str = _secret()
-    """The token of users of this agent's HTTP and DNS interfaces who present none."""
+    """The token for HTTP and DNS requests that do not present one."""
     dns: str = _secret()
-    """The token for DNS queries; without it they use `default`."""
+    """The token for DNS queries. Falls back to `default`."""
     agent_recovery: str = _secret()
-    """A token that may change this agent, also while no server responds."""
+    """A token that can manage this agent even when no server responds."""
     primary_datacenter: str = field(default="", validator=instance_of(str))
-    """The data centre that has the tokens and policies; empty: this one has its own."""
+    """The data centre that owns the tokens and policies. If empty, this data centre keeps its
+    own."""
     gossip_services: tuple[str, ...] = field(default=(), converter=_patterns)
     """Names of the services that may use gossip replication, such as `web` or `cache-*`; the same
     on all agents. No server checks their instances: every agent with the gossip key can add one."""
     audit_log: Path | None = field(default=None, converter=optional_path)
-    """A file to which each decision is written as a line of JSON; `None`: none."""
+    """A file in which to log each decision as a line of JSON. By default there is no audit log."""
     audit_log_bytes_max: int = field(default=64 * 1024 * 1024, validator=instance_of(int))
     """The size at which the audit log is rotated."""
     audit_log_files_max: int = field(default=10, validator=instance_of(int))
-    """The number of older files that are kept."""
+    """The number of rotated audit logs to keep."""
 
     @property
     def denies(self) -> bool:

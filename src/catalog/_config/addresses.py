@@ -1,4 +1,4 @@
-"""Addresses in settings. Clients import this module instead of all settings of an agent."""
+"""Address parsing, kept separate so that clients need not import the agent's settings."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from quorumkit._net.addresses import Address
 
 
 def parse_address(text: str, *, what: str = "address") -> Address:
-    """Return host and port of `host:port`; an IPv6 host stands in brackets.
+    """Parse `host:port` into `(host, port)`. An IPv6 host must be in brackets.
 
     Raises:
-        ConfigError: `text` is something else; the message begins with `what`.
+        ConfigError: `text` is malformed; the message begins with `what`.
 
     """
     if not isinstance(text, str):

@@ -1,7 +1,7 @@
-"""Settings of an agent.
+"""Agent settings.
 
-Durations are in seconds. The constructor refuses invalid settings with an error that names the
-setting, so an agent that starts has valid settings.
+Durations are in seconds. The constructor validates every setting, and names any invalid one in its
+error.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ DEFAULT_CLUSTER = "default"
 """Unrelated clusters may have this name, so it does not prove that two agents belong together."""
 
 DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
-"""The name of a data centre, which is also a label in DNS."""
+"""Matches a valid data centre name, which is also used as a DNS label."""
 
 POOL_BYTES_MAX = 60
 """Length of the names of cluster and data centre together; each gossip packet contains them."""
@@ -161,43 +161,44 @@ class AgentConfig:
     server: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """Take part in Raft. Other agents only gossip, and run the checks of their node."""
     serverless: bool = field(default=False, kw_only=True, validator=instance_of(bool))
-    """The cluster has no servers: all services use gossip replication, and there are no keys,
+    """Run a cluster without servers: all services use gossip replication, and there are no keys,
     sessions or locks. Set it on all agents."""
     bind: str = field(default=f"127.0.0.1:{PORT}", kw_only=True, validator=_check_bind)
-    """`host:port` at which the agent listens for all protocols, TCP and UDP; port 0: any free
+    """The `host:port` to listen on for all protocols, over TCP and UDP. Port 0 picks a free
     port."""
     advertise: str | None = field(default=None, kw_only=True, validator=_check_bind)
-    """`host:port` at which others reach this agent, if it is not `bind`: behind NAT, or if `bind`
-    is a wildcard address. If the host is a name, the agent follows the changes of its address."""
+    """The `host:port` at which others reach this agent. Set it behind NAT, or if `bind` is a
+    wildcard address. If the host is a name, the agent tracks changes to its address."""
     data_dir: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The directory for a server's log, and for every agent's registrations and gossip encryption
-    keys. `None`: all of this is in memory, and lost when the agent stops."""
+    keys. If unset, they are kept in memory and lost when the agent stops."""
     join: tuple[str, ...] = field(
         default=(), kw_only=True, converter=_strings, validator=_check_join
     )
-    """Some agents of the cluster, as `host:port` or as names of SRV records. They are resolved at
-    each attempt, and one that answers is enough; see docs/registries/discovery.md."""
+    """The agents to join, as `host:port` or SRV record names. They are resolved on every attempt,
+    and only one needs to respond; see docs/registries/discovery.md."""
     retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
-    """Seconds for which the agent tries to join before it fails to start; 0: one attempt. Unlike
-    in Consul, the addresses are in `join`."""
+    """How long to retry joining before start-up fails, in seconds; 0 means a single attempt. Unlike
+    in Consul, the addresses go in `join`."""
     bootstrap_expect: int = field(default=0, kw_only=True)
-    """The number of servers that bootstrap the cluster together: 1, or better 3 or 5. It must be
-    the same on all of them. Servers that have data ignore it. A server that finds an existing
-    cluster joins it in any case; 0: it waits for one."""
+    """The number of servers that bootstrap the cluster together: 1, or preferably 3 or 5. It must
+    be the same on all of them. Servers that have data ignore it. A server that finds an existing
+    cluster always joins it. With 0, the server waits for an existing cluster."""
     datacenter: str = field(default="dc1", kw_only=True, validator=_check_datacenter)
-    """The data centre of the agent. Agents of other data centres are only reached through the WAN
-    gossip pool of the servers."""
+    """The agent's data centre. Other data centres are reachable only through the servers' WAN
+    gossip pool."""
     cluster: str = field(default=DEFAULT_CLUSTER, kw_only=True, validator=_check_name)
-    """The name of the cluster. Agents of other clusters are refused."""
+    """The cluster name. Agents from other clusters are rejected."""
     meta: Mapping[str, str] = field(
         factory=dict, kw_only=True, converter=frozen_mapping, validator=_check_meta, hash=False
     )
     """Metadata of the node, which other agents and clients can read."""
     node_id: str = field(default="", kw_only=True, validator=_check_node_id)
-    """The UUID of this node. Empty: the agent chooses one at its first start, and keeps it in
+    """The node's UUID. If empty, the agent generates one on first start and saves it in
     `data_dir`."""
     hold: float = field(default=7.0, kw_only=True, validator=_check_duration)
-    """Seconds for which a request waits for a leader before it fails; longer than an election."""
+    """How long a request waits for a leader before failing, in seconds. It should exceed the
+    duration of an election."""
     acl: AccessConfig = field(
         default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
     )
@@ -206,48 +207,49 @@ class AgentConfig:
     """The output of `quorum secret`, the same for all agents and users. It replaces the TLS files
     and the gossip keys, and each holder has all roles. Default: `QUORUM_SECRET`."""
     secret_file: Path | None = field(default=None, kw_only=True, converter=optional_path)
-    """A file with the secret. Default: `QUORUM_SECRET_FILE`."""
+    """A file containing the secret. Default: `QUORUM_SECRET_FILE`."""
     insecure: bool = field(default=False, kw_only=True, validator=_check_flag)
-    """Run outside loopback without a secret or TLS, although any program that reaches the port can
-    change the data. `QUORUM_INSECURE=1` does the same."""
+    """Allow listening beyond loopback without a secret or TLS. Any program that can reach the port
+    can then modify the data. Equivalent to `QUORUM_INSECURE=1`."""
     tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
-    """The certificate (PEM) of the authority that signs those of all agents and users. Set
-    `tls_ca`, `tls_cert` and `tls_key` together; without them or a secret there is no TLS."""
+    """The CA certificate (PEM) that signs all agent and user certificates. Set `tls_ca`, `tls_cert`
+    and `tls_key` together; without them or a secret there is no TLS."""
     tls_cert: Path | None = field(default=None, kw_only=True, converter=optional_path)
-    """The agent's certificate (PEM), with its name and role; `catalog tls create` makes it."""
+    """The agent's certificate (PEM), with its name and role; `catalog tls create` generates it."""
     tls_key: Path | None = field(default=None, kw_only=True, converter=optional_path)
-    """The private key (PEM, not encrypted) of that certificate."""
+    """The unencrypted private key (PEM) for `tls_cert`."""
     encrypt: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
     """The gossip encryption key, the same on all agents: 32 random bytes as base64. After
-    `catalog keyring` has changed the keys, those in `data_dir` are used until you change this."""
+    `catalog keyring` has changed the keys, the keys saved in `data_dir` take precedence until you
+    change this setting."""
     bind_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
-    """`host:port` at which a server listens for servers of other data centres, TCP and UDP. `None`:
+    """The `host:port` on which a server listens for other data centres, over TCP and UDP. If unset,
     this server does not connect to other data centres."""
     advertise_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
-    """`host:port` at which other data centres reach this server, if it is not `bind_wan`."""
+    """The `host:port` at which other data centres reach this server, if it differs from
+    `bind_wan`."""
     retry_join_wan: tuple[str, ...] = field(
         default=(), kw_only=True, converter=_strings, validator=_check_join
     )
-    """`bind_wan` of some servers of other data centres. The server tries to join them until it
-    succeeds, and works meanwhile. One that answers is enough for all servers of both data
-    centres."""
+    """The `bind_wan` addresses of servers in other data centres. The server retries in the
+    background until it joins. One successful join connects all servers in both data centres."""
     encrypt_wan: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
     """The encryption key of the WAN gossip pool, the same on all servers of all data centres."""
     connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
-    """Connections for requests that one host may open to this agent."""
+    """The maximum number of request connections that one host may open to this agent."""
     sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
-    """Seconds between two full comparisons of the agent's registrations with the catalog."""
+    """Seconds between full anti-entropy syncs of the agent's registrations with the catalog."""
     enable_script_checks: bool = field(default=False, kw_only=True, validator=_check_flag)
     """Allow checks that run programs. Every client that can register a check can then run any
     program as the user of this agent."""
     maintenance: str | None = field(default=None, kw_only=True, validator=_check_maintenance)
-    """Start in maintenance mode, for this reason: no consumer uses the node's services until
-    `Catalog.maintain(enable=False)`. `None`: start in the mode in which the agent stopped."""
+    """Start in maintenance mode with this reason. Consumers avoid the node's services until
+    `Catalog.maintain(enable=False)`. If unset, the agent resumes its previous mode."""
     gossip_services_bytes_max: int = field(
         default=256 * 1024, kw_only=True, validator=_check_gossip_bytes
     )
-    """The size of this agent's services with gossip replication, up to 1 MiB; every agent has a
-    copy. It counts their definitions, so the result of a check never displaces a service."""
+    """The maximum total size of this agent's gossip-replicated services, up to 1 MiB. Every agent
+    stores a copy. Only definitions count, so a check result never displaces a service."""
     autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
     """The rules by which the leader adds voters and replaces lost ones."""
     raft: quorum.Config = field(default=RAFT, kw_only=True)
@@ -309,16 +311,16 @@ class AgentConfig:
 
     @property
     def pool_wan(self) -> str:
-        """The name of the WAN gossip pool, which no data centre can have."""
+        """The name of the WAN gossip pool, which never collides with a data centre's pool."""
         return f"{self.cluster}/*"
 
     @property
     def certificate_names(self) -> tuple[str, str]:
-        """The names that the agent's certificate must have: its own, and that of its role."""
+        """The names required in the agent's certificate: its node name and its role name."""
         return self.name, role_name("server" if self.server else "client", self.datacenter)
 
     def read_secret(self) -> str | None:
-        """Return the secret from the settings or the variables, or raise `ConfigError`."""
+        """Return the secret from the settings or the environment, or raise `ConfigError`."""
         has_files = self.tls_cert is not None
         secret = read_secret(
             self.secret, self.secret_file, has_certificates=has_files, error=ConfigError
@@ -339,7 +341,7 @@ class AgentConfig:
 
     @classmethod
     def dev(cls, *, name: str = "dev", bind: str = f"127.0.0.1:{PORT}") -> Self:
-        """Return the settings of a single server in memory, for trying things out.
+        """Return settings for a single in-memory server, for development.
 
         Its election timeout is short, because it waits for no other server.
         """

@@ -1,7 +1,7 @@
-"""The autopilot's configuration: what the leader may do by itself, and when.
+"""The autopilot's configuration: what the leader may do automatically, and when.
 
 The leader uses its own settings until an operator changes the configuration of the cluster. From
-then on that is part of the catalog, and the settings are ignored.
+then on the configuration is stored in the catalog, and local settings are ignored.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ class AutopilotConfig:
     """The autopilot's configuration."""
 
     interval: float = field(default=2.0, converter=_float, validator=SECONDS)
-    """Seconds between two checks of all servers."""
+    """Seconds between server health checks."""
     stable_seconds: float = field(default=10.0, converter=_float, validator=SECONDS)
-    """Seconds for which a learner must have been healthy before it becomes a voter."""
+    """How long a learner must stay healthy before it is promoted to voter, in seconds."""
     remove_lost: bool = field(default=True, validator=instance_of(bool))
-    """True if a new voter takes the place of a lost one, and if lost learners are removed."""
+    """Replace lost voters with new ones, and remove lost learners."""
     voters_min: int = field(default=0, validator=check_count)
-    """The number of voters that the cluster should have. Below it no lost voter is exchanged, and
-    `operator health` expects more servers."""
+    """The number of voters that the cluster should have. With fewer, lost voters are not replaced,
+    and `operator health` expects more servers."""
 
 
 @frozen

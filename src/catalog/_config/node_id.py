@@ -1,7 +1,7 @@
 """The ID of an agent's node: a UUID that stays the same while the node keeps its data.
 
-Names can be given to another machine, and service IDs are unique on one node only. So clients such
-as Traefik tell the instances of a service apart by node ID and service ID.
+A name can be reassigned to another machine, and service IDs are unique only within a node. Clients
+such as Traefik therefore identify an instance by its node ID and service ID.
 """
 
 from __future__ import annotations

@@ -55,6 +55,6 @@ def agent_warnings(config: AgentConfig) -> Iterator[str]:
 
 
 def if_reachable(setting: str, bind: str | None, risk: str) -> Iterator[str]:
-    """Yield a warning about a risk if other machines can reach the address of a setting."""
+    """Yield a warning about `risk` if other machines can reach the address in a setting."""
     if bind and not is_loopback(parse_address(bind)[0]):
         yield f"{setting} {bind} is reachable from other machines, and {risk}"

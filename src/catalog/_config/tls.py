@@ -2,15 +2,15 @@
 
     caller:  the protocol's four bytes (not encrypted), the TLS handshake, then everything else
 
-Both ends present a certificate that the authority of the cluster has signed. One of its subject
+Both ends present a certificate signed by the cluster's certificate authority. One of its subject
 alternative names (dNSName or URI, no wildcards) states a role and a data centre:
 
     server.dc1.catalog   may vote, answer the requests of agents, and connect to other data centres
     client.dc1.catalog   may answer the requests of users
     user.dc1.catalog     may only send requests
 
-The certificate of an agent also has the agent's name, so no server can act as another one.
-A holder of the cluster's secret, which replaces these files, has all names and roles.
+An agent's certificate also contains its name, so one server cannot impersonate another. A holder of
+the cluster's secret, which replaces these files, has all names and roles.
 
 Gossip uses datagrams, which TLS does not protect. It has encryption keys of its own (`encrypt`).
 """
@@ -62,20 +62,20 @@ class SecretTrust:
 class Trust:
     """The certificate files (PEM) of an agent or a user.
 
-    Certificates are checked when connections are made, so an expired one ends no open connection.
+    Certificates are checked during the handshake, so expiry does not close open connections.
     Renewed files are used for the next connection, without a restart.
 
     Raises:
-        ConfigError: the files are not there, or do not fit each other.
+        ConfigError: the files are missing or do not match.
 
     """
 
     ca: Path = field(converter=Path)
-    """The certificate of the authority that signs those of all agents and users."""
+    """The CA certificate that signs all agent and user certificates."""
     cert: Path = field(converter=Path)
     """The certificate to present, with any intermediate certificates."""
     key: Path = field(converter=Path)
-    """Its private key, not encrypted."""
+    """The unencrypted private key for `cert`."""
     names: tuple[str, ...] = field(default=(), kw_only=True)
     """The names that `check_own` expects in the certificate."""
     certificates: Certificates = field(init=False, repr=False, eq=False)
@@ -91,7 +91,7 @@ class Trust:
             ) from error
 
     def check_own(self) -> datetime:
-        """Read the files of an agent, and return when its certificate expires.
+        """Validate an agent's files, and return the certificate's expiry time.
 
         Raises:
             ConfigError: the files cannot be used, or other agents would refuse the certificate.
@@ -117,7 +117,7 @@ AnyTrust: TypeAlias = Trust | SecretTrust
 
 
 def check_names(stream: trio.abc.Stream, names: Iterable[str]) -> None:
-    """Raise `ProtocolError` unless the other end's certificate has all of these names.
+    """Raise `ProtocolError` unless the peer's certificate contains all of these names.
 
     Only certificate files are checked.
     """

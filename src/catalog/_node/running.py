@@ -179,7 +179,7 @@ class RunningNode:
 
     @property
     def address(self) -> str:
-        """`host:port` at which other agents and clients reach this one."""
+        """The `host:port` that this agent advertises to other agents and clients."""
         return format_address(self.gossip.address)
 
     @property

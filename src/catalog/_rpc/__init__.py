@@ -1,1 +1,1 @@
-"""An agent's port: gossip, Raft, and the calls of the methods that the agent offers."""
+"""An agent's port, which carries gossip, Raft and RPCs to the agent's offered methods."""

@@ -1,6 +1,6 @@
 """Frames on one stream, with limits in both directions.
 
-All have this layout, in big-endian order:
+All frames have this layout, in big-endian order:
 
     length u32 · kind u8 · unused u8 · number i64 · length of the label u16 · label · body
 

@@ -1,4 +1,4 @@
-"""Calls and their results as CBOR. The annotations of the method give the types."""
+"""CBOR encoding of calls and results, driven by the method's type annotations."""
 
 from __future__ import annotations
 

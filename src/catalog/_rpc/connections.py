@@ -1,8 +1,9 @@
-"""The caller's end: one connection to each agent, with many calls at once.
+"""The RPC client: one connection per agent, multiplexing concurrent calls.
 
 There are three kinds of errors: nothing was sent (`Unreachable`), the call was sent and no answer
-came (`ConnectionLost`), or the agent answered with an error, which is raised here as it was there.
-A call has no timeout, because a method may wait. But an agent that answers no ping is given up.
+came (`ConnectionLost`), or the agent answered with an error, which is re-raised here. A call has no
+timeout, because a method may block, but the connection is dropped if the agent stops answering
+pings.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Sends the result of a lookup as its difference from the last one on the same connection.
+"""Sends a lookup result as a delta from the previous result on the same connection.
 
 Both ends keep the last instances of each lookup in a numbered *slot*. The agent decides which slots
-exist, and the caller applies every `DIFFERENCE` in order, even if it has given up that call. A new
-connection begins with whole results. The body of the frame is
+exist, and the caller applies every `DIFFERENCE` in order, even if it has abandoned that call. A new
+connection begins with full results. The body of the frame is
 
     [the reply without instances, slot, spans, the new instances, the slots that end]
 

@@ -1,4 +1,4 @@
-"""Errors between agents. A code selects the class at the other end, and a text is for people."""
+"""Errors on the wire: a code that selects the exception class, and a human-readable message."""
 
 from __future__ import annotations
 

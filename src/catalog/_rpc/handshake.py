@@ -1,4 +1,4 @@
-"""The beginning of each connection to an agent.
+"""The handshake that opens every connection to an agent.
 
     caller:  `CAT1`, then TLS if it is configured, then its `Hello`
     agent:   its `Hello`, or the reason for a refusal

@@ -1,7 +1,7 @@
-"""The instances in the result of a lookup as CBOR, each converted only once.
+"""CBOR encoding of the instances in lookup results, cached per instance.
 
-Programs ask for the same service again and again, and few of its instances change in between. An
-encoding is used only for the very object that it was made of, so nothing has to be invalidated.
+Programs look up the same service repeatedly, and few instances change in between. The cache is
+keyed by object identity, so it never needs invalidating.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """One TCP port for several protocols. The first four bytes of a connection select its protocol.
 
 These bytes are only peeked at (`MSG_PEEK`), so the protocol's server reads the connection from the
-start, as if it had accepted it. The number of connections that have not sent them yet is limited,
-and so is the time that they have for it. Connections of unknown protocols are closed.
+start, as if it had accepted it. Connections that have not sent them yet are limited in number and
+subject to a timeout. Connections with an unknown protocol are closed.
 """
 
 from __future__ import annotations

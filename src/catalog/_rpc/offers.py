@@ -1,7 +1,7 @@
 """The methods that an agent offers to programs, and to other agents.
 
-They concern the agent itself, such as its registrations or its members. All that the servers
-replicate is called through `quorum` instead; see `catalog._servers`.
+These methods concern the agent itself, such as its registrations or its members. Replicated state
+is accessed through `quorum` instead; see `catalog._servers`.
 
     class Registrar:
         @offered()
@@ -10,7 +10,7 @@ replicate is called through `quorum` instead; see `catalog._servers`.
 
     await catalog.call(Registrar.register, Service("web"))
 
-A program in the agent's process calls them directly, and any other one through the agent's port.
+A program in the agent's process calls them directly; other programs go through the agent's port.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Method: TypeAlias = Callable[Concatenate[Any, Caller, P], Awaitable[T]]
 """A method that is marked with `offered`, as its class has it."""
 
 CALLER_ADDRESS: Final[ContextVar[str]] = ContextVar("CALLER_ADDRESS", default="")
-"""The address from which the present task was called; empty: the agent's own process."""
+"""The address of the current task's caller, or empty for an in-process call."""
 
 
 @frozen
@@ -72,7 +72,7 @@ class AgentCall:
     arguments: Mapping[str, Any] = field(repr=False)
     token: str = field(default="", repr=False)
     datacenter: str = ""
-    """The data centre of the agent that answers; empty: the agent that is called."""
+    """The data centre that should answer. If empty, the receiving agent answers."""
 
 
 def offered(
@@ -82,17 +82,17 @@ def offered(
     repeatable: bool = True,
     any_datacenter: bool = False,
 ) -> Callable[[F], F]:
-    """Mark an async method that an agent offers. Its first parameter is the `Caller`.
+    """Expose an async method as an agent RPC. Its first parameter is the `Caller`.
 
-    Its other parameters and its result have the types of a `quorum.command`. It may take as long as
-    it likes, and is cancelled when its caller gives up or is gone. The result loses the parts that
-    the caller may not read; see `Caller.visible`.
+    The other parameters and the result may use the same types as a `quorum.command`. The method has
+    no time limit, and is cancelled if its caller cancels or disconnects. Anything the caller may
+    not read is filtered from the result; see `Caller.visible`.
 
     Args:
-        to_anyone: no token is checked. Otherwise the method's `needs` count.
-        servers_only: with certificate files, the caller must have that of a server.
-        repeatable: the call is sent again after a lost connection, because that does no harm.
-        any_datacenter: a server of another data centre can answer it, too.
+        to_anyone: skip the token check. Otherwise the method's `needs` apply.
+        servers_only: require a server certificate, if certificate files are in use.
+        repeatable: the method is idempotent, so calls are retried after a lost connection.
+        any_datacenter: allow a server in another data centre to answer.
 
     """
 
@@ -109,7 +109,7 @@ def offered(
 def call_of(
     method: Callable[..., Any], args: Any, kwargs: Any, token: str = "", datacenter: str = ""
 ) -> AgentCall:
-    """Return the call of an offered method with these arguments."""
+    """Build an `AgentCall` for an offered method with these arguments."""
     offer: Offer = method.__dict__["offer"]
     return AgentCall(offer, offer.bind(args, kwargs), token, datacenter)
 

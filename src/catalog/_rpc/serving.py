@@ -1,7 +1,7 @@
-"""The end that answers calls.
+"""The RPC server.
 
-Invalid input only harms its own connection: it is closed, and the log says why. Each call has a
-task, and its answer leaves when it is ready, so that it delays no other call.
+Invalid input affects only its own connection, which is closed with a logged reason. Each call runs
+in its own task and responds as soon as it finishes, so a slow call does not block others.
 """
 
 from __future__ import annotations

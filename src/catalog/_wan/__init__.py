@@ -1,4 +1,4 @@
-"""Several data centres: their servers form a gossip pool, and carry each other's calls.
+"""WAN federation: servers in several data centres share a gossip pool and forward calls.
 
     view      the members of the pool with their distances; pure
     pool      the gossip in the pool

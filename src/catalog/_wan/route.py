@@ -1,10 +1,10 @@
-"""The way to other data centres.
+"""Routing to other data centres.
 
     a program → an agent here → a server here in the WAN pool → a server there
 
-The methods that agents offer are passed on as calls. For the replicated class each hop only copies
-bytes, so the caller is an ordinary client of the servers there, with its own sessions and watches.
-Each hop has the handshake of its port. Nothing is passed on to a third data centre.
+Offered methods are forwarded as calls. For the replicated class each hop only copies bytes, so the
+caller is an ordinary client of the servers there, with its own sessions and watches. Each hop
+performs its own handshake. Nothing is forwarded to a third data centre.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ TUNNELS_MAX: Final = 1024
 
 
 class Wan:
-    """One agent's way to the other data centres. `pool` is `None` unless it has `bind_wan`."""
+    """An agent's route to other data centres. `pool` is `None` unless `bind_wan` is set."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Wan:
     @offered()
     @needs(Need("operator", WRITE))
     async def join(self, caller: Caller, addresses: tuple[str, ...]) -> int:
-        """Join the servers of other data centres at these addresses; count their answers.
+        """Join servers in other data centres, and return how many addresses responded.
 
         One is enough: all servers of both data centres then join each other.
         """
@@ -95,7 +95,7 @@ class Wan:
     @offered()
     @needs(Need("operator", WRITE))
     async def force_leave(self, caller: Caller, name: str) -> None:
-        """Declare that a failed server (`name.datacenter`) has left; else raise `ValueError`."""
+        """Mark a failed server (`name.datacenter`) as left, or raise `ValueError`."""
         if self._pool is None:
             await self._ask_gateway(caller, Wan.force_leave, name)
         else:
@@ -111,7 +111,7 @@ class Wan:
         *,
         force: bool = False,
     ) -> KeysReport:
-        """Like `Membership.change_keys`, for the gossip between the data centres."""
+        """Change the WAN gossip keys; see `Membership.change_keys`."""
         if self._pool is not None:
             return await change_keys(self._pool.gossip, self._config, action, key, force=force)
         report: KeysReport = await self._ask_gateway(
@@ -120,7 +120,7 @@ class Wan:
         return report
 
     async def ask(self, call: AgentCall) -> Any:
-        """Return the answer of a server in the data centre that the call names."""
+        """Forward a call to a server in the data centre that it names, and return the result."""
         _check_forwardable(call)
         there, hold = call.datacenter, self._config.hold
         if self._pool is None:

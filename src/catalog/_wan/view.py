@@ -1,6 +1,6 @@
 """A view of the WAN gossip pool: the servers of all data centres with their distances.
 
-It is made again from gossip whenever it is needed.
+The view is rebuilt from gossip on demand.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ class WanServer:
     """A server in the WAN gossip pool."""
 
     member: Member
-    """Its name is `server.datacenter`; its address is the one for other data centres."""
+    """The member, named `server.datacenter`, with its WAN address."""
     coordinate: rumor.Coordinate | None
-    """Its network coordinate in the pool; `None`: nothing was measured yet."""
+    """The server's WAN network coordinate, or `None` if not yet measured."""
 
 
 @frozen
@@ -32,10 +32,11 @@ class Datacenter:
 
     name: str
     distance: float | None
-    """The median round-trip time to its servers in seconds; 0: the server's own data centre;
-    `None`: nothing was measured yet."""
+    """The median round-trip time to the data centre's servers, in seconds. It is 0 for the local
+    data centre, and `None` if not yet measured."""
     servers: tuple[WanServer, ...]
-    """Sorted by name, including those that failed or left, until gossip forgets them."""
+    """The servers, sorted by name. Failed and departed servers are included until they are
+    reaped."""
 
 
 @frozen

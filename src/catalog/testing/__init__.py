@@ -1,4 +1,4 @@
-"""Tools to test registries: real agents on a network in memory, in virtual time, under faults.
+"""Tools for testing registries: real agents, an in-memory network, virtual time and faults.
 
     async def work(agent):
         await agent.do(Gpus.add, Worker(agent.name, "h100"))
@@ -7,8 +7,8 @@
     def test_gpus():
         simulate(Gpus, workload=work)
 
-`simulate` draws the faults from a seed. With `open_cluster` a test chooses them itself.
-See `docs/reference/simulations.md`.
+`simulate` generates faults from a seed; `open_cluster` lets a test inject its own. See
+`docs/reference/simulations.md`.
 """
 
 from catalog.testing._cluster import Cluster, open_cluster

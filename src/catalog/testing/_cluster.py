@@ -47,7 +47,7 @@ LOOK_SECONDS: Final = 0.1
 COMPARISON_SECONDS: Final = 4.0
 """The time that the servers get to compare their last states."""
 WAIT_SECONDS_MAX: Final = 120.0
-"""Virtual time after which `Cluster.leader` and `Cluster.settle` give up."""
+"""The timeout of `Cluster.leader` and `Cluster.settle`, in virtual seconds."""
 RAFT: Final = quorum.Config(
     heartbeat=0.1,
     election_timeout=0.6,
@@ -85,7 +85,7 @@ class _Machine:
 
 
 class Cluster:
-    """Nodes that can be crashed, restarted and partitioned; made by `open_cluster`."""
+    """Nodes that can be crashed, restarted and partitioned, created by `open_cluster`."""
 
     def __init__(
         self,
@@ -115,10 +115,10 @@ class Cluster:
         return [one.node.server for one in self.nodes.values() if one.node.server is not None]
 
     async def start(self, name: str, registry: MakeRegistry | None = None) -> Agent:
-        """Start a node, unless it runs; return it once it has joined the others.
+        """Start a node if it is not running, and return it once it has joined the cluster.
 
         A node that has run before keeps its data. A new one is a server if its name begins with
-        `s`. `registry` replaces the class that it had, as in an upgrade.
+        `s`. `registry` replaces the node's previous class, as in an upgrade.
         """
         self.start_soon(name, registry)
         problem = f"{name} has not joined the others, or has left again,"
@@ -133,7 +133,7 @@ class Cluster:
             self._nursery.start_soon(self._run, machine, machine.scope)
 
     async def crash(self, name: str) -> None:
-        """Stop a node without telling the others. Only the data of a server remains."""
+        """Stop a node without notifying the others. Only a server's data survives."""
         machine = self._machines[name]
         if machine.scope is not None:
             if (node := self.nodes.get(name)) and node.raft:
@@ -146,7 +146,7 @@ class Cluster:
     async def connect(
         self, *names: str, token: str = "", hold: float = HOLD_SECONDS
     ) -> AsyncIterator[Client]:
-        """Connect to these agents as `catalog.connect` does. No partition concerns the client."""
+        """Connect to these agents as `catalog.connect` does. Partitions do not affect clients."""
         addresses = [self._machines[name].address for name in names]
         kind, random = type(self._registry()), Random(self._random.getrandbits(64))
         async with background_tasks() as nursery:
@@ -158,15 +158,15 @@ class Cluster:
             yield Client(agent)
 
     def partition(self, *names: str, one_way: bool = False) -> None:
-        """Cut these nodes off from all others until `heal`; `one_way`: they still hear them."""
+        """Isolate these nodes until `heal`. With `one_way`, they can still receive."""
         self._network.cut(names, one_way=one_way)
 
     def lose(self, share: float) -> None:
-        """Lose this share (0 to 1) of gossip's datagrams and Raft's messages until `heal`."""
+        """Drop this fraction (0 to 1) of gossip datagrams and Raft messages until `heal`."""
         self._network.lose(share)
 
     def heal(self) -> None:
-        """End all partitions and losses."""
+        """Heal all partitions and stop dropping messages."""
         self._network.heal()
 
     async def leader(self) -> Agent:
@@ -192,7 +192,7 @@ class Cluster:
         await self.wait_compared()
 
     async def wait_compared(self) -> None:
-        """Give the servers a moment to compare the states that they have now, and `compare`."""
+        """Give the servers time to compare their current states, then call `compare`."""
         goal = min((server.raft.applied_index for server in self.servers), default=0)
         with trio.move_on_after(COMPARISON_SECONDS):
             while len(self.servers) > 1:
@@ -202,7 +202,7 @@ class Cluster:
                 await trio.sleep(LOOK_SECONDS)
 
     def compare(self) -> None:
-        """Raise `AssertionError` if the servers have found that their states differ."""
+        """Raise `AssertionError` if the servers have detected divergence."""
         for server in self.servers:
             if (difference := server.raft.statistics().last_difference) is not None:
                 raise AssertionError(
@@ -265,23 +265,24 @@ async def open_cluster(
     configure: Configure = lambda config: config,
     application: Callable[[Agent], Awaitable[object]] | None = None,
 ) -> AsyncIterator[Cluster]:
-    """Run agents on a network in memory, from their first leader on.
+    """Run a cluster on an in-memory network, entering the block once it has a leader.
 
     Use trio's `MockClock` (pytest-trio: `autojump_clock`), so that timeouts take no time. With that
     clock, `trio.to_thread.run_sync` calls its function directly while the block lasts.
 
     Args:
-        registry: the replicated class, or a function that makes a new object of it.
+        registry: the replicated class, or a factory for it.
         on_leader: see `open_catalog`.
         servers: the number of servers that bootstrap the cluster; they are `s1`, `s2` and so on.
         clients: the number of other members; they are `c1`, `c2` and so on.
         seed: determines the random decisions of the nodes and of the network.
-        configure: takes the settings of a node, and returns those to use.
-        application: runs on each node after each of its starts, and is cancelled by a crash.
+        configure: takes a node's default settings and returns the settings to use.
+        application: runs each time a node starts, and is cancelled by a crash.
 
     Raises:
-        AssertionError: two replicas differ, or an offered method or the leader's work has raised an
-            unexpected exception, which is the cause. The error of a node ends the block too.
+        AssertionError: the replicas diverged, or an offered method or leader task raised an
+            unexpected exception, which is chained as the cause. A node's error also aborts the
+            block.
 
     """
     voters = [f"s{number + 1}" for number in range(servers)]

@@ -1,7 +1,7 @@
-"""One network in memory for gossip, Raft and calls, which can be partitioned.
+"""A partitionable in-memory network for gossip, Raft and RPCs.
 
-Gossip and Raft use the networks of `rumor` and `quorum`. Calls use the real connections on
-streams in memory, so every command and result is encoded as in production.
+Gossip and Raft use the networks of `rumor` and `quorum`. Calls use the real connections over
+in-memory streams, so every command and result is encoded as in production.
 """
 
 from __future__ import annotations

@@ -44,32 +44,33 @@ def simulate(
 ) -> Counter[str]:
     """Run a registry on nodes that crash, restart, lose messages and are partitioned.
 
-    All replicas must have the same state at the same index, also after they restored a snapshot.
-    Offered methods and tasks must not raise unexpected exceptions. After the faults, all nodes
-    must run again, and all servers must catch up.
+    All replicas must have the same state at the same index, even after restoring a snapshot.
+    Offered methods and tasks must not raise unexpected exceptions. After the faults, all nodes must
+    run again, and all servers must catch up.
 
     Args:
-        registry: the replicated class, or a function that makes a new object of it.
-        workload: one round of the work of an application, which every node repeats; a crash cancels
-            it. It raises (`assert`) if a result is impossible. `Unavailable`, `Indeterminate`,
-            `SessionLost` and `trio.TooSlowError` only end one repetition, also if they come from a
-            nursery. It must take its random numbers from `node.random`.
+        registry: the replicated class, or a factory for it.
+        workload: one round of application work, which every node repeats; a crash cancels it. It
+            raises (`assert`) if a result is impossible. `Unavailable`, `Indeterminate`,
+            `SessionLost` and `trio.TooSlowError` abort only the current round, even if they come
+            from a nursery. It must take its random numbers from `node.random`.
         outcome: called at the end of each run with the leader, after the workloads; raises or
             returns False if the state is wrong. It may be async.
         on_leader: see `open_catalog`.
-        seeds: one run each. `SIMULATE_SEED` in the environment replaces them.
+        seeds: the random seeds, one per run. The `SIMULATE_SEED` environment variable overrides
+            them.
         seconds: virtual seconds of faults in each run.
         servers: the number of servers.
         clients: the number of other members.
-        configure: takes the settings of a node, and returns those to use.
+        configure: takes a node's default settings and returns the settings to use.
 
     Returns:
-        The numbers of `runs`; of `completed`, `interrupted` and `unfinished` workloads; and of
+        Counts of `runs`; of `completed`, `interrupted` and `unfinished` workloads; and of
         `crashes`, `restarts`, `partitions`, `losses` and `repairs` of the network.
 
     Raises:
-        SimulationFailed: the run of a seed failed, and no further one was begun; or no workload
-            was completed in any run.
+        SimulationFailed: a run failed, in which case the remaining seeds are skipped; or no
+            workload completed in any run.
 
     """
     require_valid(seconds=seconds, servers=servers)

@@ -1,1 +1,1 @@
-"""The pure core. `rumor.core` describes it, and has its public names."""
+"""The sans-IO core. `rumor.core` describes it and exports its public names."""

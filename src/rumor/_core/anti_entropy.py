@@ -1,7 +1,7 @@
-"""Push-pull anti-entropy: two members make their lists equal, over a stream.
+"""Push-pull anti-entropy: two members reconcile their member lists over a stream.
 
-Gossip reaches all members with high probability, but not for certain. So each member compares its
-list with another one's now and then, and both send what the other lacks:
+Gossip reaches every member with high probability, but not with certainty. Each member therefore
+compares its list with a peer's periodically, and each side sends what the other lacks:
 
     other                                     member
       │ Ping(.., fingerprint) ··················► │    a datagram, once in an exchange interval;
@@ -11,22 +11,25 @@ list with another one's now and then, and both send what the other lacks:
       │ ◄── Push(newer records, names of missing) │
       │ Push(missing records) ──────────────────► │
 
-So a comparison without a difference costs 16 bytes in a ping that is sent anyway. A member that is
-reachable only over streams gets no fingerprints, so the lists are compared after each of its stream
-acks. A member whose last streams have failed compares over a stream even if the lists are equal, so
-that :mod:`rumor._core.self_check` learns whether the fault lasts. So does a member that nobody
-reaches at its address, because no other member can begin an exchange with it.
+If the lists match, the comparison costs 16 bytes in a ping that is sent anyway. In three cases, a
+member compares over a stream regardless:
+
+- A member that is reachable only over streams receives no fingerprints, so the lists are compared
+  after each of its stream acks.
+- Its recent streams have failed, and :mod:`rumor._core.self_check` needs to know whether the fault
+  persists.
+- Nobody can reach it at its address, so no other member can start an exchange with it.
 
 A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
 list in one round trip.
 
-User events (:mod:`rumor._core.user_events`) and published records are completed in the same way,
+User events (:mod:`rumor._core.user_events`) and published records are reconciled in the same way,
 and the Lamport clocks are synchronized.
 
-Fingerprints and digests cover living members only. If one side knows that a member has failed or
-left and the other side does not, the other side pushes the member's record and receives the newer
-one. So members that one side has forgotten neither return nor cause a difference that never ends,
-and the exchange does not grow with the number of departed members.
+Fingerprints and digests cover only live members. If just one side knows that a member has failed or
+left, the other side pushes its record of that member and receives the newer one. As a result,
+reaped members neither reappear nor cause a permanent mismatch, and the exchange does not grow with
+the number of departed members.
 """
 
 from __future__ import annotations

@@ -1,18 +1,18 @@
 """Local health: how far a member may trust its own accusations (Lifeguard's LHA-Probe).
 
-A member that is slow itself, because it lacks CPU time or its link is bad, receives answers late
-and wrongly suspects others. So it keeps a score of signs that the fault is its own: a failed probe
-(+1), a nack that a helper should have sent and that did not arrive (+1 each), an accusation against
-itself that it had to refute (+1). A successful probe lowers the score by one. Each point stretches
-the interval and the timeout of its probes by one more interval.
+A member that is short of CPU time or has a bad link receives acks late, and falsely suspects
+others. It therefore keeps a score of the evidence that it is at fault itself: a failed probe (+1),
+a missing nack from a helper (+1 each), and an accusation that it had to refute (+1). A successful
+probe lowers the score by one. The probe interval and probe timeout are multiplied by one plus the
+score.
 
 These are the rules of the paper. Some implementations count a failed probe only by the missing
-nacks, and stretch the interval but not the timeout. We differ in two rules:
+nacks, and stretch the interval but not the timeout. We depart from the paper in two ways:
 
 - A failed probe and its missing nacks count only when the target proves to be alive: it answers
   late, sends another ping or answer, or refutes a suspicion. The silence of dead members says
   nothing about this one. By the paper's rule the survivors of a mass failure probe nine times less
-  often, just when they have the most to detect. But a probe that this member itself has ended late
+  often, just when they have the most to detect. But a probe that this member itself finished late
   counts at once, because the member is then known to be slow.
 - A member that is alone has no target to probe, so its score falls by one in each period.
 """

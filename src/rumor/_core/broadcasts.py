@@ -1,22 +1,20 @@
-"""The backlog: gossip items that are still to be piggybacked on other messages (SWIM §4.1).
+"""The backlog of gossip items waiting to be piggybacked on other messages (SWIM §4.1).
 
 "Each group member maintains a buffer of recent membership updates, along with a local count for
 each buffer element": elements "that have been gossiped fewer times" are preferred, and an element
 is dropped after it was sent lambda * log(n) times.
 
 The paper has one kind of update. With many failures, or many user events, important items would
-wait behind unimportant ones. So each item has a :class:`Priority`. A datagram takes the items in
-this order and leaves the rest of its space to the next priority. But in some datagrams another
-priority comes first, by :data:`TURNS`. So no priority starves another one: the newest item of each
-is in one of the next ``len(TURNS)`` datagrams, and a priority with t turns needs at most
-``len(TURNS) / t`` times as many datagrams as it would need alone.
+queue behind unimportant ones, so each item has a :class:`Priority`. Datagrams are filled in
+priority order, but :data:`TURNS` rotates which priority comes first. This prevents starvation: the
+newest item of each is in one of the next ``len(TURNS)`` datagrams, and a priority with t turns
+needs at most ``len(TURNS) / t`` times as many datagrams as it would need alone.
 
-The backlog holds one update for each member, the newest, under the member's name; the member list
-has decided which is newer. User events and queries have keys of their own. Items are encoded once,
-before they are added.
+The backlog holds only the newest update for each member, keyed by name; the member list decides
+which is newer. User events and queries have keys of their own. Items are encoded once, before they
+are added.
 
-The items of one priority are in one dict for each number of transmissions. So taking some needs no
-sorting, however many there are.
+Within a priority, items are bucketed by transmission count, so selecting them needs no sorting.
 """
 
 from __future__ import annotations

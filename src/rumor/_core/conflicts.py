@@ -1,11 +1,11 @@
-"""Conflicts: one name at two addresses.
+"""Name conflicts: one name in use at two addresses.
 
 The first owner keeps the name as long as it answers. The user is notified, and so is the owner.
 
-Usually there is only one process: the member was restarted and has a new address, as containers do.
-So the old address is probed next. If it does not answer, its suspicion lasts for the shortest time.
-Then the new process learns that it counts as dead. It refutes that, and is a member a few seconds
-after its start.
+Usually there is only one process, which restarted at a new address, as containers do. The old
+address is therefore probed next, and is suspected with the minimum timeout if it does not answer.
+The new process then learns that it has been declared dead, refutes this, and rejoins within a few
+seconds of starting.
 """
 
 from __future__ import annotations

@@ -1,19 +1,19 @@
-"""Network coordinates: how far any two members are from each other, by measuring only a few.
+"""Network coordinates: estimating the latency between any two members from a few measurements.
 
-Vivaldi (Dabek, Cox, Kaashoek, Morris: "Vivaldi: A Decentralized Network Coordinate System",
-SIGCOMM 2004) gives each member a point in a space of few dimensions such that the distance of two
-points predicts the round trip time. The model is a spring between each pair of members, whose rest
-length is their round trip time. After each measurement a member moves a little along that spring.
+Vivaldi (Dabek, Cox, Kaashoek, Morris: "Vivaldi: A Decentralized Network Coordinate System", SIGCOMM
+2004) gives each member a point in a low-dimensional space such that the distance between two points
+predicts the round-trip time. The model is a spring between each pair of members, whose rest length
+is their round trip time. After each measurement a member moves a little along that spring.
 
 - Each coordinate has an *error* estimate (§3.4). The member with the larger error moves farther.
 - A *height* (§5.4) models the member's access link, and adds to all of its distances.
 - An *adjustment*, the mean error of the last measurements, corrects what the model cannot fit
   (Ledlie, Gardner, Seltzer: "Network Coordinates in the Wild", NSDI 2007, §4).
-- From each member the median of the last few measurements counts, not a single slow one (ibid.).
-- A weak pull towards the origin (ibid., "gravity") keeps the net as a whole from drifting away.
+- A median over each member's last few measurements filters out latency spikes (ibid.).
+- A weak pull towards the origin (ibid., "gravity") keeps the whole system from drifting.
 
-All lengths are seconds. The numbers below are Serf's. Invalid coordinates and measurements are
-ignored. After an overflow the coordinate is reset to the origin.
+All distances are in seconds. The constants below are Serf's. Invalid coordinates and measurements
+are ignored. After an overflow the coordinate is reset to the origin.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The output of :meth:`rumor._core.swim.Swim.step`: what the driver has to do.
+"""Effects: the actions that :meth:`rumor._core.swim.Swim.step` asks of the driver.
 
-The driver may carry out effects at once and in any order, except that notifications keep theirs.
+The driver may perform effects immediately and in any order, but must deliver notifications in
+order.
 
 The notifications about one member follow this diagram, without repetitions::
 
@@ -64,7 +65,7 @@ class ResolveSeeds:
 
 @frozen
 class Completed:
-    """The user's request `tag` is done; `count` members or seeds answered."""
+    """The user's request `tag` has completed; `count` members or seeds responded."""
 
     tag: int
     count: int
@@ -72,17 +73,17 @@ class Completed:
 
 @frozen
 class Deliver:
-    """Give a user event or a query to the user."""
+    """Deliver a user event or a query to the application."""
 
     event: UserEvent | Query
 
 
 @frozen
 class EventsLost:
-    """`count` events will not be delivered. Read ``members`` again, and empty your caches.
+    """`count` events were lost. Read ``members`` again and invalidate your caches.
 
-    Either this member has missed user events that it can no longer get from others, or the
-    subscriber has read too slowly, and events of any kind were dropped.
+    Either this member missed user events that it can no longer fetch from its peers, or the
+    subscriber fell behind, in which case events of any kind may have been dropped.
     """
 
     count: int
@@ -90,7 +91,7 @@ class EventsLost:
 
 @frozen
 class CollectAnswer:
-    """Give the user who sent the query `tag` an answer; ``None`` is an acknowledgement."""
+    """Deliver an answer to the query `tag`; a payload of ``None`` is an acknowledgement."""
 
     tag: int
     source: Name
@@ -99,16 +100,16 @@ class CollectAnswer:
 
 @frozen
 class Reject:
-    """Tell the user that the query `tag` was not sent, because of a limit."""
+    """Tell the user that the query `tag` was not sent because a limit was reached."""
 
     tag: int
 
 
 @frozen
 class RecordChanged:
-    """A record that the member `owner` publishes has a new value.
+    """A record published by the member `owner` has changed.
 
-    ``None`` means that the owner deleted it, or has failed, left or restarted.
+    A value of ``None`` means that the owner deleted the record, or has failed, left or restarted.
     """
 
     owner: Name
@@ -128,17 +129,17 @@ class Joined(Generic[M_co]):
 
 @frozen
 class Updated(Generic[M_co]):
-    """A living member changed its metadata or its address."""
+    """A live member changed its metadata or address."""
 
     member: M_co
 
 
 @frozen
 class Restarted(Generic[M_co]):
-    """The process of a living member was replaced by a new one before a failure was noticed.
+    """A member restarted before its failure was detected.
 
-    The new process has another :attr:`run_id <rumor.Member.run_id>`, and has lost what the old one
-    had in memory.
+    The new process has a different :attr:`run_id <rumor.Member.run_id>` and none of the old one's
+    in-memory state.
     """
 
     member: M_co
@@ -146,7 +147,7 @@ class Restarted(Generic[M_co]):
 
 @frozen
 class Suspected(Generic[M_co]):
-    """`accuser` received no answer from a member, which now has some time to refute."""
+    """A member did not answer a probe from `accuser`, and must refute the suspicion in time."""
 
     member: M_co
     accuser: Name
@@ -161,14 +162,14 @@ class Recovered(Generic[M_co]):
 
 @frozen
 class Failed(Generic[M_co]):
-    """A suspected member did not refute in time and counts as dead; it has not left on purpose."""
+    """A member was declared dead because it did not refute a suspicion in time."""
 
     member: M_co
 
 
 @frozen
 class Left(Generic[M_co]):
-    """A member left the cluster on purpose."""
+    """A member left the cluster gracefully."""
 
     member: M_co
 
@@ -190,20 +191,20 @@ class Conflicted(Generic[M_co]):
 
 @frozen
 class Unreachable(Generic[M_co]):
-    """A member is alive, but does not answer this member directly, only through others or a stream.
+    """A member is alive, but answers this member only indirectly or over a stream.
 
-    If `member` is this member itself, it is only half reachable for the others. Both hold until
-    ``Reachable``, ``Failed`` or ``Left``.
+    If `member` is the local member, the others can reach it only partially. Either condition lasts
+    until ``Reachable``, ``Failed`` or ``Left``.
     """
 
     member: M_co
     cause: str = ""
-    """If `member` is this member itself, the likely cause and what to check."""
+    """If `member` is the local member, the likely cause and what to check."""
 
 
 @frozen
 class Reachable(Generic[M_co]):
-    """A member that was unreachable answers directly again, or this one is fully reachable."""
+    """An unreachable member answers directly again, or the local member is fully reachable."""
 
     member: M_co
 
@@ -236,4 +237,4 @@ Effect: TypeAlias = (
     | RecordChanged
     | Notification
 )
-"""Anything that the core asks of its driver, or tells it."""
+"""Any output of the core: an action or a notification for the driver."""

@@ -1,4 +1,4 @@
-"""The input of :meth:`rumor._core.swim.Swim.step`: what has happened.
+"""Events: the input to :meth:`rumor._core.swim.Swim.step`.
 
 The driver chooses the numbers `tag` and `call`, and the core chooses `ticket`; the other side
 returns them unchanged. They are unique while they are in use.
@@ -17,7 +17,7 @@ from rumor._core.messages import Address, GossipItem, Message, Name, Query, Repl
 
 @frozen
 class Received:
-    """A datagram arrived. Answers go to `source`, also if the sender advertises another address."""
+    """A datagram arrived. Replies go to `source`, even if the sender advertises another address."""
 
     source: Address
     message: Message
@@ -42,7 +42,7 @@ class ReplyReceived:
 
 @frozen
 class RequestFailed:
-    """``SendRequest(ticket, …)`` failed. Each ticket ends with this event or ``ReplyReceived``."""
+    """``SendRequest(ticket, …)`` failed. Every ticket yields this event or ``ReplyReceived``."""
 
     ticket: int
 
@@ -51,7 +51,7 @@ class RequestFailed:
 class SeedResolved:
     """A seed of the join `tag` was resolved; ``tag=None`` answers ``ResolveSeeds``.
 
-    An unsuccessful lookup gives no contacts.
+    If the lookup failed, `contacts` is empty.
     """
 
     tag: int | None
@@ -83,7 +83,7 @@ class MetaChanged:
 
 @frozen
 class AddressChanged:
-    """The others reach this member at another address from now on."""
+    """This member's advertised address has changed."""
 
     address: Address
 
@@ -105,7 +105,7 @@ class LeaveRequested:
 
 @frozen
 class ForceLeaveRequested:
-    """Declare that a failed member has left. Completed with 1 if it counts as left now, else 0."""
+    """Mark a failed member as left. Completed with 1 if its state is now left, otherwise 0."""
 
     tag: int
     name: Name
@@ -113,7 +113,7 @@ class ForceLeaveRequested:
 
 @frozen
 class BroadcastRequested:
-    """Send a user event to all members. Completed with 1, or with 0 if too many events wait."""
+    """Send a user event to all members. Completed with 1, or with 0 if the queue is full."""
 
     tag: int
     name: str
@@ -124,7 +124,7 @@ class BroadcastRequested:
 class QueryRequested:
     """Send a query to all members, or to some. Answers are collected under `tag` until completed.
 
-    Rejected at once if too many queries are open or too many events wait.
+    Rejected immediately if too many queries are open or too many events are queued.
     """
 
     tag: int
@@ -135,7 +135,7 @@ class QueryRequested:
     acks: bool = False
     relays: int = 0
     timeout: float | None = None
-    """Seconds; ``None`` chooses a time that fits the size of the cluster."""
+    """The timeout in seconds, or ``None`` to derive it from the cluster size."""
 
 
 @frozen
@@ -148,7 +148,7 @@ class QueryAnswered:
 
 @frozen
 class QueryCancelled:
-    """Accept no more answers to the query of `tag`."""
+    """Stop accepting answers to the query `tag`."""
 
     tag: int
 
@@ -170,4 +170,4 @@ Event: TypeAlias = (
     | QueryAnswered
     | QueryCancelled
 )
-"""Anything that a driver tells the core."""
+"""Any input that a driver passes to the core."""

@@ -1,4 +1,4 @@
-"""The latest queries, ordered by their keys, so that a member takes each query once."""
+"""Recent queries, ordered by key, so that a member handles each query only once."""
 
 from __future__ import annotations
 

@@ -2,18 +2,19 @@
 
 Lifeguard's local health (:mod:`rumor._core.awareness`) makes a member slower to accuse when it is
 itself slow. But a member that is cut off, or whose machine was suspended, still accuses all others
-in the end. When it returns it must not persuade the others, who were connected all the time. So:
+in the end. When it returns it must not persuade the others, who stayed connected. Two rules prevent
+this:
 
 - If nothing at all has arrived between the ping and the end of the period, neither an ack nor a
-  nack of a helper, the accusation concerns our own link as much as the target. We suspect the
+  nack of a helper, the accusation implicates our own link as much as the target. We suspect the
   target, but *withhold* the accusation: only the suspect gets it. The same holds for a death if
   nothing has arrived since the suspicion began. As soon as another member says that the accused is
   alive, the accusation is withdrawn.
-- The suspects could not refute while we were isolated. So their time begins again when we hear
-  again, or run again.
+- The suspects could not refute while we were isolated, so their timeouts restart when traffic or
+  the process resumes.
 
-Two members that are isolated together hear each other. For them there is the rule on the receiving
-side: a death that others report is a suspicion first (:mod:`rumor._core.updates`).
+Two members that are isolated together hear each other. A rule on the receiving side covers this
+case: a reported death is first treated as a suspicion (:mod:`rumor._core.updates`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Joining: contacting members through seeds, and members that failed.
+"""Joining a cluster through seeds, and reconnecting to failed members.
 
-A *seed* is a host name or an address that the user configured. It may stand for several addresses,
-and for others tomorrow. So the driver resolves it again at each attempt, and any one of its
-addresses is enough:
+A *seed* is a configured host name or address. It may resolve to several addresses, which may change
+over time. The driver resolves it on every attempt, and one responding address is enough:
 
     user       core                                    driver
       │ join ──► │                                       │
@@ -14,12 +13,12 @@ addresses is enough:
 A silent address does not delay the others: if no address answers within ``probe_timeout``,
 some more are tried.
 
-While the agent runs, :func:`reconnect` tries members that failed, and resolves the seeds again. So
-a partition heals, and a member that was alone finds its cluster, even if all addresses have
-changed. A failed member that no stream reaches is pinged, because only TCP may be blocked.
+While the agent runs, :func:`reconnect` retries failed members and resolves the seeds again. This
+heals partitions and lets a lone member find its cluster, even if all addresses have changed. A
+failed member that no stream reaches is pinged, because only TCP may be blocked.
 
 **Which cluster?** Requests and datagrams are addressed to a member by name, and other members
-refuse them. So a member never follows a failed one's address into another cluster. Only a
+reject them, so a member never follows a failed peer's address into another cluster. Only a
 :class:`Join` is for any member, because a seed's name says nothing about the member there. If
 clusters have names, only members of the same one accept it. If they have no names, a member accepts
 a ``Join``

@@ -1,11 +1,11 @@
 """Lazy push: a member that missed an event learns its key within seconds, and requests it.
 
-Each member sends an event a limited number of times, so now and then a member is left out: if half
-of all datagrams are lost, this happens to one in three events in a cluster of a thousand. The
-comparison of lists would find it, but late. So after the event itself, its key is sent for a while
-(``IHave``), on pings and acks that are sent anyway. A member that does not know the key requests
-the event from the sender over a stream. This is the lazy push of Plumtree (Leitao, Pereira,
-Rodrigues: "Epidemic Broadcast Trees", SRDS 2007).
+Each member sends an event a limited number of times, so a member occasionally misses one: if half
+of all datagrams are lost, this happens to one in three events in a cluster of a thousand.
+Anti-entropy would repair this, but slowly, so the event's key (``IHave``) is piggybacked on pings
+and acks for a while afterwards. A member that does not know the key requests the event from the
+sender over a stream. This is the lazy push of Plumtree (Leitao, Pereira, Rodrigues: "Epidemic
+Broadcast Trees", SRDS 2007).
 
 A key takes about twenty bytes and is sent as often as the event was.
 """

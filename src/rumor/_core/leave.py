@@ -1,9 +1,9 @@
-"""Leaving the cluster on purpose, in a way that the others notice before the process exits.
+"""Graceful leave: making sure that other members know before the process exits.
 
 A leaving member sends an update of its own (``Leave``), which overrides every accusation. If no
-member has received it when the process exits, the others report a failure. So it is piggybacked on
-pings to random members, and counts as delivered when some of them have acknowledged; they pass it
-on.
+member has received it when the process exits, the others report a failure. The update is therefore
+piggybacked on pings to random members, and counts as delivered when some of them have acknowledged;
+they pass it on.
 
 A failed member cannot leave. If a user knows that it will not return, the same update is sent on
 its behalf, with the incarnation of its death. By the table in :mod:`rumor._core.members` this is

@@ -1,10 +1,10 @@
 """The ledger: which user events a member has delivered, and which ones it has missed.
 
-Each process numbers its user events 1, 2, 3 and so on. They form a *series*, which is identified
-by the process's name and a random number. For each series the ledger has a *count*: all events up
-to this number were delivered or reported as lost. Together the counts are a version vector (Parker
-et al.: "Detection of Mutual Inconsistency in Distributed Systems", IEEE TSE 1983). So duplicates
-and gaps are found exactly, whatever the clocks are and however few events are remembered.
+Each process numbers its user events 1, 2, 3 and so on. They form a *series*, which is identified by
+the process's name and a random number. For each series the ledger has a *count*: all events up to
+this number were delivered or reported as lost. Together the counts are a version vector (Parker et
+al.: "Detection of Mutual Inconsistency in Distributed Systems", IEEE TSE 1983). Duplicates and gaps
+are thus detected exactly, regardless of clocks and of how few events are retained.
 
 A series outlives its process, because a member that was cut off may still lack its last events.
 All members keep the same :data:`SERIES_MAX` series: those with the latest Lamport clocks.

@@ -1,4 +1,4 @@
-"""The member list, and the order of updates that decides which of two is newer (SWIM §4.2).
+"""The member list and the precedence of updates (SWIM §4.2).
 
 In the paper, Alive overrides updates with a smaller incarnation, Suspect overrides Alive with the
 same or a smaller one, and Confirm ("dead") overrides both. We add two rules. A dead member may
@@ -13,7 +13,7 @@ The table, where i is the incarnation of the update and j that of the record:
     Left i            i >= j     i >= j       i >= j    i > j
 
 This is the lexicographic order of (incarnation, health). Since it is total, updates may arrive in
-any order, repeatedly, and through other members: all lists end with the same record.
+any order, repeatedly, and through other members: all lists converge on the same record.
 
 An update about an unknown member is useful only if it contains an address, as Alive does. Others
 are ignored.

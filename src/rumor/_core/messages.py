@@ -4,8 +4,8 @@ A datagram carries one *message* of the failure detector and any number of *goss
 piggybacked on it. A stream carries one *request* and one *reply*: a push-pull exchange of member
 lists, or a ping.
 
-No times are sent. The order of two updates about one member follows from the member's
-*incarnation*, a number that only the member itself may raise.
+Messages contain no timestamps. The order of two updates about one member follows from the member's
+*incarnation*, a number that only the member itself may increment.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ Name: TypeAlias = str
 """The identity of a member: unique in its cluster, 1 to 128 bytes of UTF-8."""
 
 Address: TypeAlias = tuple[str, int]
-"""Host (an IP address as text) and port; UDP and TCP use the same number."""
+"""A ``(host, port)`` pair, where the host is an IP address. UDP and TCP use the same port."""
 
 Incarnation: TypeAlias = int
-"""The version of what a member says about itself; only the member raises its own number."""
+"""The version of a member's own state. Only the member itself increments it."""
 
 RunId: TypeAlias = int
 """32 random bits that distinguish a process from earlier ones with the same name."""
@@ -69,7 +69,7 @@ class Health(IntEnum):
 
 @frozen
 class Coordinate:
-    """A network coordinate; see :mod:`rumor._core.coordinates`."""
+    """A Vivaldi network coordinate (Dabek et al., 2004), for estimating round-trip times."""
 
     vector: tuple[float, ...]
     """:data:`COORDINATE_DIMENSIONS` numbers, in seconds."""
@@ -81,18 +81,19 @@ class Coordinate:
 
 @frozen
 class Peer:
-    """The record of one member, as in a member list and in a push-pull exchange."""
+    """A member's record, as stored in the member list and sent in push-pull exchanges."""
 
     name: Name
     address: Address
     incarnation: Incarnation = 0
     health: Health = Health.ALIVE
     meta: bytes = b""
-    """Not interpreted by the core; at most :data:`META_BYTES_MAX` bytes."""
+    """Opaque metadata of at most :data:`META_BYTES_MAX` bytes."""
     accuser: Name | None = None
     """The member that suspected it or declared it dead; ``None`` if it is alive or has left.
 
-    It is sent along, so that a suspicion counts once, however many members pass it on.
+    The accuser travels with the record, so that a suspicion counts only once, however many members
+    relay it.
     """
     run_id: RunId = 0
 
@@ -124,7 +125,7 @@ class PingRequest:
 
 @frozen
 class Ack:
-    """Answers a ping. `sequence` is the number of the member that started the probe."""
+    """Answers a ping. `sequence` is the number chosen by the member that started the probe."""
 
     sequence: int
     source: Name
@@ -132,7 +133,7 @@ class Ack:
     """The optional network coordinate of `source`. Relayed acks omit it, because they take
     longer."""
     relayed: bool = False
-    """True if a helper passed it on."""
+    """True if a helper relayed the ack."""
 
 
 @frozen
@@ -161,7 +162,7 @@ class StreamFailed:
 
     source: Name
     is_answer: bool
-    """False if `source` has opened the stream, true if the receiver has."""
+    """False if `source` opened the stream, true if the receiver did."""
 
 
 ANSWER_BYTES_MAX = 768
@@ -245,7 +246,7 @@ class Dead:
 
 @frozen
 class Leave:
-    """`name` left the cluster on purpose."""
+    """`name` left the cluster gracefully."""
 
     name: Name
     incarnation: Incarnation
@@ -254,11 +255,11 @@ class Leave:
 
 
 Update: TypeAlias = Alive | Suspect | Dead | Leave
-"""News about the health of one member."""
+"""An update to one member's health."""
 
 
 EventKey: TypeAlias = tuple[int, Name, int, int]
-"""Clock, origin, series, and sequence number: identity and order of an event."""
+"""``(clock, origin, series, sequence)``, which identifies and orders events."""
 
 EVENT_NAME_BYTES_MAX = 64
 EVENT_PAYLOAD_BYTES_MAX = 512
@@ -270,7 +271,7 @@ class UserEvent:
     """An event that a user sent to all members; see :mod:`rumor._core.user_events`."""
 
     clock: int
-    """Lamport time: an event that another one caused has a later time."""
+    """The Lamport timestamp, which is later than that of any event that caused this one."""
     origin: Name
     series: int
     """A random number that distinguishes the origin's process from others with its name."""
@@ -281,7 +282,7 @@ class UserEvent:
 
     @property
     def key(self) -> EventKey:
-        """The identity of the event; keys are ordered alike at all members."""
+        """The event's identity. Keys sort in the same order on every member."""
         return self.clock, self.origin, self.series, self.sequence
 
 
@@ -304,24 +305,24 @@ class Query:
     address: Address
     """The address of the origin, which a new member may not know yet."""
     milliseconds: int
-    """The time for which the origin accepts answers."""
+    """How long the origin accepts answers."""
     acks: bool
-    """True if each receiver shall send a :class:`QueryAck`."""
+    """True if each receiver should send a :class:`QueryAck`."""
     relays: int
     """The number of members that relay each answer, which is also sent directly."""
     names: tuple[Name, ...] = ()
-    """Only these members answer; empty: all."""
+    """The members that should answer, or empty for all members."""
     tags: tuple[tuple[str, str], ...] = ()
     """Only members with all of these pairs in their metadata answer."""
 
     @property
     def key(self) -> EventKey:
-        """The identity of the query, as of a user event."""
+        """The query's identity, in the same form as a user event's key."""
         return self.clock, self.origin, self.series, self.sequence
 
     @property
     def size(self) -> int:
-        """The number that :data:`QUERY_BYTES_MAX` limits."""
+        """The size in bytes that counts towards :data:`QUERY_BYTES_MAX`."""
         filters = (*self.names, *(text for tag in self.tags for text in tag))
         texts = (self.origin, self.name, *filters)
         return len(self.payload) + sum(len(text.encode()) for text in texts) + 6 * len(filters)
@@ -347,7 +348,7 @@ class IHave:
 
 @frozen
 class EventCount:
-    """The sender has delivered or given up the first `count` user events of a series of `name`."""
+    """The first `count` user events in a series from `name` were delivered or reported as lost."""
 
     name: Name
     series: int
@@ -390,8 +391,8 @@ class Push:
 
     peers: tuple[Peer, ...]
     wanted: tuple[Name, ...] | None = ()
-    """Names of the members whose records are requested; ``None`` requests all living members,
-    as a new member does."""
+    """Names of the members whose records are requested; ``None`` requests all live members, as a
+    new member does."""
     events: tuple[UserEvent | Query, ...] = ()
     missing: tuple[EventKey, ...] = ()
     """Keys of the events and queries that are requested."""
@@ -401,13 +402,13 @@ class Push:
     records_wanted: tuple[RecordVersion, ...] = ()
     """The sender's versions of the published records whose later changes it requests."""
     counts: tuple[EventCount, ...] | None = None
-    """The sender's counts of user events, if these are compared. `events` then has all that the
-    sender remembers and the receiver may lack, and a request asks for the same in return."""
+    """The sender's user event counts, if they are being compared. `events` then contains every
+    retained event that the receiver may lack, and a request asks for the same in return."""
 
 
 @frozen
 class Join:
-    """Request to the unknown member at a seed's address; it contains the actual request.
+    """Wraps a request to whichever member is listening at a seed's address.
 
     All other requests are addressed to a member by its name.
     """
@@ -437,7 +438,7 @@ class StreamAck:
 
 @frozen
 class Same:
-    """Reply: the fingerprints are equal, there is nothing to exchange."""
+    """Reply: the fingerprints match, so there is nothing to exchange."""
 
 
 @frozen
@@ -456,7 +457,7 @@ class Refusal(IntEnum):
     SELF = 0
     """The request came from the same process."""
     OTHER_CLUSTER = 1
-    """Both belong to clusters without a name that have no seed in common."""
+    """The two members belong to unnamed clusters with no seed in common."""
 
 
 @frozen

@@ -10,8 +10,8 @@
 
 Targets are taken from a shuffled list, not chosen at random each time. This bounds the time until a
 failure is detected (§4.3). A target that has not answered at the end of the period is suspected. An
-answer over a stream counts (an addition of memberlist): if only datagrams are blocked, no member is
-dead. A member with poor local health lengthens its probe interval and its probe timeout.
+answer over a stream also counts, as in memberlist, so blocking UDP alone does not get a member
+declared dead. A member with poor local health lengthens its probe interval and its probe timeout.
 """
 
 from __future__ import annotations

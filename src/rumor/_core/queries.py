@@ -8,9 +8,9 @@
       │                     │ the same answer ──────────────────► │
 
 A query spreads like a user event. It has the same Lamport clock and the same kind of key, so each
-member takes it once (as in Serf). It is not sent to members that join later. Acks and answers are
-datagrams to the origin, which may get lost; so the origin may ask that others relay them, too. It
-counts one ack and one answer of each member.
+member handles it once (as in Serf). It is not sent to members that join later. Acks and answers are
+sent to the origin as datagrams and can be lost, so the origin may ask other members to relay
+copies. It counts one ack and one answer per member.
 
 A query accepts answers for as long as gossip needs to reach all members and an answer needs to
 return: Serf's gossip_interval * 16 * ceil(log10(n + 1)). Only the origin keeps a list of open

@@ -3,9 +3,9 @@
 Only the owner writes its records, and it increments one version with each change, as in Scuttlebutt
 (van Renesse et al.: "Efficient Reconciliation and Flow Control for Anti-Entropy Protocols", 2008).
 
-A copy always equals a state that the owner had. Single changes are applied in order, without gaps.
-A delta is applied as a whole, and lists all keys that still exist. So a deletion needs no
-tombstone, and no partition is long enough to bring a deleted key back.
+A copy always matches some past state of the owner. Individual changes are applied in order, without
+gaps. A delta is applied atomically and lists every key that still exists. Deletions therefore need
+no tombstones, and no partition, however long, can resurrect a deleted key.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Changed: TypeAlias = list[tuple[str, bytes | None]]
 
 @frozen
 class RecordVersion:
-    """The sender has this version of the records of a member's process."""
+    """The version of a member's records that the sender holds."""
 
     name: str
     run_id: int
@@ -69,13 +69,13 @@ def record_size(key: str, value: bytes | None) -> int:
 
 @define
 class RecordSet:
-    """The records of one process, at its owner or as a copy."""
+    """The records published by one process: either the original or a copy."""
 
     name: str
     run_id: int
     version: int = 0
     entries: dict[str, tuple[int, bytes]] = field(factory=dict)
-    """By key: the version of the last change, and the value."""
+    """Maps each key to ``(version of its last change, value)``."""
     size: int = 0
     early: dict[int, RecordChange] = field(factory=dict)
     """Changes that arrived before their predecessors, by version."""
@@ -86,7 +86,7 @@ class RecordSet:
         return RecordVersion(self.name, self.run_id, self.version)
 
     def size_with(self, key: str, value: bytes | None) -> int:
-        """Return the size that the records would have after a change."""
+        """Return the total size in bytes that the records would have after a change."""
         return self.size + record_size(key, value) - record_size(key, self.get(key))
 
     def get(self, key: str) -> bytes | None:
@@ -95,7 +95,7 @@ class RecordSet:
         return None if entry is None else entry[1]
 
     def add(self, change: RecordChange) -> bool:
-        """Keep a change for :meth:`advance`; return false if it is known or too far ahead."""
+        """Buffer a change for :meth:`advance`; return false if it is known or too far ahead."""
         if change.version in self.early or not 0 < change.version - self.version <= WINDOW:
             return False
         self.early[change.version] = change
@@ -117,7 +117,7 @@ class RecordSet:
         return changed
 
     def delta(self, base: int) -> RecordDelta:
-        """Return the delta for a copy that has the version `base`."""
+        """Return the delta that brings a copy at version `base` up to date."""
         entries = [
             (key, version, value if version > base else None)
             for key, (version, value) in self.entries.items()

@@ -1,14 +1,14 @@
-"""Published records: each member has a copy of the key-value records of all living members.
+"""Published records: each member has a copy of the key-value records of all live members.
 
 A change reaches a member in one of three ways:
 
 1. *Eager push.* Each member forwards a new change once: to its successor in the ring of names, and
-   to some random members. Changes that arrive in quick succession share datagrams. Of a change that
-   fits into no datagram only the version is forwarded.
+   to some random members. Changes that arrive in quick succession share datagrams. If a change is
+   too large for a datagram, only its version is forwarded.
 2. *Lazy push.* New versions are piggybacked on pings and acks. A member that learns of a version,
    and does not receive its changes soon, requests a delta over a stream.
 3. *Anti-entropy.* The fingerprint of the member list covers all versions; see
-   :mod:`rumor._core.anti_entropy`. So records cause no traffic while they do not change.
+   :mod:`rumor._core.anti_entropy`. Unchanged records therefore cause no traffic.
 
 The member list decides whose records are kept: a copy is dropped in the step in which its owner
 fails, leaves or restarts. Its version remains as a floor, so that a slower member cannot bring back

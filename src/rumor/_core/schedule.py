@@ -1,8 +1,8 @@
 """Timers: at most one deadline for each key.
 
-They are kept in a heap. When a timer is replaced or cancelled, its old entry stays in the heap and
-is skipped when it reaches the top. So a timer that was replaced never fires, however close the two
-deadlines were.
+Timers are kept in a heap. When a timer is replaced or cancelled, its old entry stays in the heap
+and is skipped when it reaches the top. A replaced timer therefore never fires, however close the
+two deadlines were.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Self-check: a member notices that it is only half reachable, and names the likely cause.
+"""Self-check: a member detects that it is only partly reachable and reports the likely cause.
 
 SWIM keeps such a member in the cluster, so nothing else reveals the fault. Each :class:`Fault` has
 a sign, and an observation that disproves it. After :data:`SIGNS_MIN` signs in a row the user gets
 ``Unreachable`` about the member itself, and ``Reachable`` when all faults are disproved.
 
-A failed stream alone is no sign, because the other member may be dead or cut off. So the caller
-says so in a datagram, and the other member confirms it:
+A failed stream alone is no sign, because the other member may be dead or cut off. The caller
+therefore reports the failure in a datagram, and the other member confirms it:
 
     caller                          other
       │ stream ──────── ✗             │
@@ -16,8 +16,8 @@ Either end may be at fault, so these signs must come from several members. While
 sign, a stream is tried in each exchange interval, which confirms or disproves it. Both datagrams
 carry counts of user events, so that a member without streams still learns which it has missed.
 
-Only a complete exchange disproves them: its first messages are small, and also pass a link that
-drops large packets.
+Only a complete exchange disproves them: its first messages are small, and can cross even a link
+that drops large packets.
 """
 
 from __future__ import annotations

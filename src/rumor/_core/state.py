@@ -4,7 +4,7 @@ The rules are functions on this state, one module for each: :mod:`~rumor._core.p
 detector), :mod:`~rumor._core.updates` (member list), :mod:`~rumor._core.anti_entropy` (push-pull),
 :mod:`~rumor._core.join`, :mod:`~rumor._core.leave` and others. They append effects to
 :attr:`State.effects` and datagrams to :attr:`State.outbox`. At the end of a step
-:meth:`State.flush` fills the datagrams with gossip items, when all news of the step are known.
+:meth:`State.flush` fills the datagrams with gossip items, once all of the step's updates are known.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Suspicion: the time that an accused member has to refute (SWIM §4.2, Lifeguard).
+"""Suspicion timeouts: how long an accused member has to refute (SWIM §4.2, Lifeguard).
 
-SWIM gives every suspect the same time. Lifeguard starts with a long timeout and shortens it with
-each *independent* confirmation: many accusers are right, a single one may itself be the slow
-party. After C of K expected confirmations the suspicion lasts, from its start,
+SWIM gives every suspect the same timeout. Lifeguard starts with a long timeout and shortens it with
+each *independent* confirmation: many accusers are probably right, whereas a single one may itself
+be the slow party. After C of K expected confirmations the suspicion lasts, from its start,
 
     max - (max - min) * ln(C + 1) / ln(K + 1)        but never less than min.
 """

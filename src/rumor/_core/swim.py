@@ -1,16 +1,15 @@
-"""Swim: one member of the cluster, as a state machine without I/O.
+"""Swim: one cluster member as a sans-IO state machine.
 
-SWIM keeps a list of the members of a group, and of those that are alive, with a load on each member
-that does not grow with the group (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent
-Infection-style Process Group Membership Protocol", DSN 2002). It has two components: a failure
-detector that probes one member in each protocol period, and a dissemination component whose updates
-are piggybacked on the detector's messages. Lifeguard (Dadgar, Phillips, Currey, arXiv 1707.00788)
-makes it robust against members that are slow, not dead.
+SWIM tracks which members of a group are alive, with a per-member load that does not grow with the
+group (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent Infection-style Process Group
+Membership Protocol", DSN 2002). It has two components: a failure detector that probes one member in
+each protocol period, and a dissemination component whose updates are piggybacked on the detector's
+messages. Lifeguard (Dadgar, Phillips, Currey, arXiv 1707.00788) makes it robust against members
+that are slow, not dead.
 
-:meth:`Swim.step` takes all events that have happened, as a batch, before it fires the timers that
-are due. So after a pause of the process, queued acks are handled before a timeout can accuse
-a member. Time is the argument ``now``, in seconds, and random choices come from the argument
-``random``: the same calls return the same effects.
+:meth:`Swim.step` processes a whole batch of events before it fires any timers. After a process
+pause, queued acks are therefore handled before a timeout can accuse a member. The core is
+deterministic: time comes from the ``now`` argument, in seconds, and randomness from ``random``.
 """
 
 from __future__ import annotations
@@ -105,25 +104,25 @@ from rumor._core.state import Due, Fault, State, Timer
 
 @frozen
 class Statistics:
-    """Numbers about one member. Counters start at zero with the process."""
+    """One member's statistics. Counters reset when the process restarts."""
 
     alive: int
     suspect: int
     dead: int
     left: int
     health_score: int
-    """Local health: 0 is healthy; each point stretches the probe times by one more interval."""
+    """The Lifeguard local health score; 0 is healthy. Probe times are multiplied by 1 + score."""
     backlog: int
-    """Updates that are still to be sent."""
+    """The number of updates queued for gossip."""
     events_waiting: int
-    """User events and queries that are still to be sent."""
+    """The number of user events and queries queued for gossip."""
     probes: int
     probes_failed: int
     probes_by_stream: int
     """Probes that were answered over a stream only: datagrams are blocked in one direction."""
     unreachable: int
-    """Members that answer several probes in a row only through others or over a stream, and this
-    one if it is only half reachable."""
+    """The number of members that answered several consecutive probes only indirectly or over a
+    stream. Includes the local member if it is only partly reachable."""
     refutations: int
     exchanges: int
     refused: int
@@ -136,18 +135,18 @@ def no_tags(_meta: bytes) -> Mapping[str, str]:
 
 
 class Swim:
-    """One member: events go in, effects come out.
+    """One member as a sans-IO state machine: events go in, effects come out.
 
     Args:
         me: this member's own record, with the address at which others reach it.
-        config: times and limits.
-        now: the present time in seconds.
+        config: timing and limits.
+        now: the current time in seconds.
         random: the source of all random choices.
         encode: encodes a gossip item or a message (:func:`rumor.wire._codec.encode`).
         tags_of: reads metadata, for queries with filters.
-        overhead: bytes of each datagram that the driver needs.
-        clock: the Lamport clock at which the former process of this member ended.
-        event_counts: the counts of user events at which that process ended.
+        overhead: the number of bytes per datagram reserved for the driver.
+        clock: the final Lamport clock of this member's previous process.
+        event_counts: the final user event counts of the previous process.
         has_cluster_name: false if clusters are distinguished by their seeds; see `join.py`.
 
     """
@@ -199,11 +198,11 @@ class Swim:
             state.schedule.set((due, 0), now + random.random() * interval)
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
-        """Handle the events that have happened until `now`, then the timers that are due.
+        """Process the events up to `now`, fire any timers that are due, and return the effects.
 
         Raises:
-            ValueError: `now` goes back, or an event has a ticket that is unknown or has ended.
-            TypeError: an event, or its message, is not one of `rumor.core`.
+            ValueError: `now` moved backwards, or an event's ticket is unknown or already finished.
+            TypeError: an event or its message is not a `rumor.core` type.
 
         """
         state = self._state
@@ -225,7 +224,7 @@ class Swim:
 
     @property
     def deadline(self) -> float:
-        """The time of the next call of :meth:`step` if nothing happens before; ``inf``: never."""
+        """When to call :meth:`step` next if no event arrives first, or ``inf`` for never."""
         return self._state.schedule.deadline
 
     @property
@@ -240,31 +239,31 @@ class Swim:
 
     @property
     def changes(self) -> int:
-        """The number of changes of the member list."""
+        """The number of times the member list has changed."""
         return self._state.members.changes
 
     def changed_since(self, changes: int) -> list[Name] | None:
-        """Return whose records have changed since `changes` had a value; ``None``: too many."""
+        """Return who has changed since an earlier value of `changes`, or ``None`` if too many."""
         return self._state.members.changed_since(changes)
 
     @property
     def user_events(self) -> tuple[UserEvent, ...]:
-        """The user events that are remembered, in the order of their keys."""
+        """The retained user events, in key order."""
         return user_events.events_after(self._state, ())
 
     @property
     def event_counts(self) -> tuple[EventCount, ...]:
-        """The counts of user events, which a later process of this member should continue."""
+        """The user event counts to pass to this member's next process."""
         return self._state.ledger.counts
 
     @property
     def faults(self) -> list[str]:
-        """The likely causes for which this member is only half reachable now."""
+        """The likely reasons why this member is currently only partly reachable."""
         return [fault.value for fault in self._state.faults]
 
     @property
     def clock(self) -> int:
-        """The Lamport clock, which a later process of this member should continue."""
+        """The Lamport clock to pass to this member's next process."""
         return self._state.clock
 
     @property
@@ -273,19 +272,19 @@ class Swim:
         return self._state.vivaldi.point
 
     def coordinate_of(self, name: Name) -> Coordinate | None:
-        """Return the network coordinate of a member; ``None`` before it has sent one."""
+        """Return a member's network coordinate, or ``None`` if it has not sent one yet."""
         return self.coordinate if name == self._state.me else self._state.coordinates.get(name)
 
     def distance(self, name: Name) -> float | None:
-        """Return the round trip time to a member in seconds; ``None`` before it was measured."""
+        """Return the round-trip time to a member in seconds, or ``None`` if not yet measured."""
         return 0.0 if name == self._state.me else self._state.vivaldi.measured(name)
 
     def lost_probes(self) -> dict[Name, tuple[int, int]]:
-        """See `rumor._core.reachability.lost_probes`."""
+        """Return ``{name: (lost, sent)}`` for live members that missed a recent direct probe."""
         return reachability.lost_probes(self._state)
 
     def statistics(self) -> Statistics:
-        """Return numbers of members and of work done."""
+        """Return member counts and protocol counters."""
         state, counts = self._state, self._state.counts
         healths = [peer.health for peer in state.members]
         events_waiting = state.backlog.count(Priority.EVENT)

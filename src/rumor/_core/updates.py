@@ -1,4 +1,4 @@
-"""Updates of the member list: the receiving side of dissemination (SWIM §4.1, §4.2).
+"""Member list updates: the receiving side of dissemination (SWIM §4.1, §4.2).
 
 Each update is compared with the record, by the table in :mod:`rumor._core.members`. If it is newer,
 it replaces the record in :func:`replace_record` and is passed on. If it is not, it changes nothing,
@@ -7,7 +7,7 @@ with these exceptions:
 - A second accuser confirms a suspicion.
 - An outdated update shows that its sender has missed something, and it is corrected.
 - An accusation against this member is always refuted.
-- A death that others report is a suspicion first; see :func:`_on_dead`.
+- A death that others report is first treated as a suspicion; see :func:`_on_dead`.
 """
 
 from __future__ import annotations

@@ -1,18 +1,19 @@
-"""User events: messages of users to all members, delivered once or reported as lost.
+"""User events: application broadcasts that are delivered once or reported as lost.
 
 An event is identified by its origin, a series and its number in that series
-(:mod:`rumor._core.ledger`). So two equal events are two events, also across a restart. It also
-carries the origin's Lamport clock ("Time, Clocks, and the Ordering of Events in a Distributed
-System", CACM 1978): "each process increments its clock between any two successive events", and a
-member that receives an event sets its own clock to at least the same value. So an effect has a
-later clock than its cause, and (clock, identity) is an order on which all members agree.
+(:mod:`rumor._core.ledger`). Events with equal contents thus stay distinct, even across a restart.
+An event also carries the origin's Lamport clock ("Time, Clocks, and the Ordering of Events in a
+Distributed System", CACM 1978): "each process increments its clock between any two successive
+events", and a member that receives an event sets its own clock to at least the same value. So an
+effect has a later clock than its cause, and (clock, identity) is an order on which all members
+agree.
 
 Each member remembers the last ``events_max`` events that it has received, for members that have
 missed them. A member learns that it has missed an event in one of two ways:
 
 - *Another member's count is higher.* The fingerprint of :mod:`rumor._core.anti_entropy` covers the
-  counts, so this finds the last events of a series too, also after their origin has died. The
-  exchange brings all events that the other member remembers. The rest is lost.
+  counts, so this finds the last events of a series too, even after their origin has died. The
+  exchange brings all events that the other member remembers. The rest are lost.
 - *A later event of the series arrives.* The member asks others in each protocol period. If none has
   the missing event after :data:`GAP_PERIODS`, it is lost.
 

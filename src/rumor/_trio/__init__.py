@@ -1,1 +1,1 @@
-"""The driver for trio: the only part of the package that waits."""
+"""The trio driver, which performs the package's I/O."""

@@ -1,4 +1,4 @@
-"""The agent: the methods with which users read and change one member of a cluster."""
+"""The agent: the public interface to one cluster member."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from rumor.wire._fields import check_event_name, check_payload, check_record_key
 
 
 class Agent(Driver):
-    """A running member; made by :func:`~rumor.open_agent`."""
+    """A running cluster member, created by :func:`~rumor.open_agent`."""
 
     @property
     def address(self) -> Address:
@@ -55,7 +55,7 @@ class Agent(Driver):
 
     @property
     def members(self) -> Mapping[Name, Member]:
-        """All members that are known now: this one, and the failed and departed, too."""
+        """All known members by name, including this one and any that have failed or left."""
         changes, members = self._members
         if changes != self._swim.changes:
             peers, changed = self._swim.members, self._swim.changed_since(changes)
@@ -70,10 +70,11 @@ class Agent(Driver):
         return members
 
     def distance(self, name: Name) -> float | None:
-        """Return the round trip time to a member, in seconds: the median of the last few pings.
+        """Return the round-trip time to a member in seconds: the median of the last few pings.
 
-        ``None`` before it has answered one. The distance between two other members follows from
-        their coordinates (:meth:`coordinate_of`), which become exact within some minutes.
+        Returns ``None`` until the member has answered a ping. To estimate the distance between two
+        other members, use their coordinates (:meth:`coordinate_of`), which converge within a few
+        minutes.
         """
         return self._swim.distance(name)
 
@@ -83,19 +84,18 @@ class Agent(Driver):
         return self._swim.coordinate
 
     def coordinate_of(self, name: Name) -> Coordinate | None:
-        """Return the network coordinate of a member; ``None`` before it has sent one."""
+        """Return a member's network coordinate, or ``None`` if it has not sent one yet."""
         return self._swim.coordinate_of(name)
 
     async def join(self, seeds: Sequence[Seed]) -> int:
         """Join the cluster through these seeds; return how many of them answered.
 
-        Returns soon after the first answer: others are contacted in the background. The agent keeps
-        the seeds, and tries them again when it loses contact with the members there. If they lead
-        only to the agent itself, it returns 0.
+        Returns soon after the first seed answers, and contacts the rest in the background. The
+        agent remembers the seeds and retries them if it loses contact with the members there. If
+        the seeds lead only to the agent itself, the result is 0.
 
-        Raises :class:`~rumor.JoinFailed` if none answered,
-        :class:`~rumor.ConfigError` for something that is not a seed, and
-        :class:`~rumor.AgentClosed` after :meth:`leave`.
+        Raises :class:`~rumor.JoinFailed` if none answered, :class:`~rumor.ConfigError` for an
+        invalid seed, and :class:`~rumor.AgentClosed` after :meth:`leave`.
         """
         self._check_open()
         seeds = address_list(seeds)
@@ -118,27 +118,27 @@ class Agent(Driver):
         await self._wait(call, number)
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Ignore all members that have set another ID, even if all names and addresses fit.
+        """Set the cluster ID, and ignore members with another ID even if their names match.
 
-        This is for a cluster that gets a unique ID after its start. Members without an ID still
-        talk to all others, so that they can join and learn it.
+        Use this if the cluster acquires a unique ID after it starts. Members without an ID can
+        still talk to everyone, so that they can join and learn it.
         """
         self._datagrams.wire.set_cluster_id(cluster_id)
 
     def screen_calls(self, takes_call: Callable[[], bool]) -> None:
-        """Until this member has a cluster ID, ask `takes_call` whenever one with an ID calls it.
+        """Let `takes_call` screen members that have a cluster ID, until this member has one too.
 
-        The caller may mean a former member of its own cluster, which had this name and address.
-        Joins through seeds are not calls: they name no member, and always pass. The function runs
-        in the trio thread, and must not wait.
+        Such a member may be trying to reach a former peer that had this name and address. Joins
+        through seeds name no member and are never screened. `takes_call` runs in the trio thread
+        and must not block.
         """
         self._datagrams.wire.takes_call = takes_call
 
     async def leave(self) -> None:
-        """Leave the cluster, and wait until some members know it, or for ``leave_timeout``.
+        """Leave the cluster gracefully, waiting up to ``leave_timeout`` for acknowledgements.
 
-        The others report that this member has left, not that it failed. Until its context ends, the
-        agent still answers, but takes no part in the cluster.
+        Other members report this member as left rather than failed. The agent keeps responding
+        until its block exits, but no longer takes part in the cluster.
         """
         self._check_open(left_is_fine=True)
         number = next(self._numbers)
@@ -148,14 +148,15 @@ class Agent(Driver):
 
     @property
     def conflicts(self) -> dict[Name, Address]:
-        """Names that two members use, each with the address of the second one."""
+        """The names claimed by two members, each mapped to the second member's address."""
         return {name: event.rival for name, event in self._publisher.conflicts.items()}
 
     async def dismiss(self, name: Name) -> None:
         """Declare that a failed member has left and will not return (Serf's force-leave).
 
-        If it is alive, it refutes this and is a member again. A member that has left already stays
-        as it is. Raises :class:`~rumor.NotFailed` for any other.
+        If the member turns out to be alive, it refutes this and rejoins. Dismissing a member that
+        has already left does nothing. Raises :class:`~rumor.NotFailed` if the member is unknown or
+        is listed as live.
         """
         self._check_open()
         number = next(self._numbers)
@@ -166,20 +167,20 @@ class Agent(Driver):
     async def set_meta(self, meta: Mapping[str, str]) -> None:
         """Replace the metadata of this member.
 
-        Raises :class:`~rumor.MetaTooLarge` if it takes more than 512 bytes when encoded.
+        Raises :class:`~rumor.MetaTooLarge` if the metadata exceeds 512 bytes when encoded.
         """
         self._check_open()
         self._step(MetaChanged(encode_meta(meta)))
         await trio.lowlevel.checkpoint()
 
     async def publish(self, key: str, value: bytes | None) -> None:
-        """Set a record of this member, or delete it if `value` is ``None``.
+        """Publish a record, or delete it if `value` is ``None``.
 
-        It returns at once, and gossip spreads the change. All members drop the record when this
-        one fails, leaves or restarts.
+        Returns immediately; the change spreads by gossip. All members drop the record when this
+        member fails, leaves or restarts.
 
-        Raises :class:`~rumor.RecordsTooLarge` unless the key takes 1 to 512 bytes, and all
-        keys and values of this member, with 16 bytes for each, fit into ``records_bytes_max``.
+        Raises :class:`~rumor.RecordsTooLarge` if the key is not 1 to 512 bytes long, or if this
+        member's keys and values, plus 16 bytes per record, would exceed ``records_bytes_max``.
         """
         self._check_open()
         if value is not None and type(value) is not bytes:
@@ -201,7 +202,7 @@ class Agent(Driver):
     def records(
         self, prefix: str = "", *, owner: Name | None = None
     ) -> dict[Name, dict[str, bytes]]:
-        """Return the records of all living members, or of `owner`, as ``{owner: {key: value}}``.
+        """Return the records of all live members, or of `owner`, as ``{owner: {key: value}}``.
 
         Only keys that start with `prefix` are included, and only members that have such keys.
         """
@@ -216,11 +217,12 @@ class Agent(Driver):
     async def broadcast(self, name: str, payload: bytes = b"") -> None:
         """Send a user event to all members.
 
-        Each subscription gets it once, also at this member, or else :class:`~rumor.EventsLost`. An
-        agent that has not found its cluster yet spreads the event when it has.
+        Every subscription, including those on this member, receives either the event (once) or
+        :class:`~rumor.EventsLost`. An agent that has not joined its cluster yet sends the event
+        after joining.
 
-        Raises :class:`~rumor.EventTooLarge` if the name takes more than 64 bytes or the
-        payload more than 512, and :class:`~rumor.Overloaded` while too many events wait.
+        Raises :class:`~rumor.EventTooLarge` if the name exceeds 64 bytes or the payload 512 bytes,
+        and :class:`~rumor.Overloaded` if too many events are queued.
         """
         self._check_open()
         number = next(self._numbers)
@@ -246,17 +248,18 @@ class Agent(Driver):
         """Send a query to all members, including this one, and collect the answers.
 
         Args:
-            name: the question, at most 64 bytes.
+            name: the query's name, at most 64 bytes.
             payload: its parameters, at most 512 bytes.
             names: only these members answer; by default all.
-            tags: only members answer that have all of these pairs in their metadata.
-            acks: each receiver acknowledges the query, see :attr:`Poll.acknowledged`.
-            relays: this many other members relay each answer, at most 8; for lossy networks.
-            timeout: seconds until the poll ends; by default as long as this cluster needs.
+            tags: only members whose metadata contains all of these pairs answer.
+            acks: ask each receiver to acknowledge the query; see :attr:`Poll.acknowledged`.
+            relays: how many other members relay each answer, at most 8; for lossy networks.
+            timeout: how long to collect answers, in seconds. The default scales with cluster size.
 
-        Raises :class:`~rumor.QueryInvalid` if a limit is exceeded, and
-        :class:`~rumor.Overloaded` while too many queries are open or too many events wait.
-        Then the query was not sent.
+        Raises :class:`~rumor.QueryInvalid` if a limit is exceeded, and :class:`~rumor.Overloaded`
+        while too many queries are open or too many events are queued. In both cases the query was
+        not sent.
+
         """
         if name.startswith(RESERVED):
             raise QueryInvalid(f"names that begin with {RESERVED!r} are reserved")
@@ -276,13 +279,15 @@ class Agent(Driver):
 
     @asynccontextmanager
     async def subscribe(self, *, records: bool = True) -> AsyncIterator[Subscription]:
-        """Subscribe to changes of the membership and of records, to user events and to queries.
+        """Subscribe to membership changes, record changes, user events and queries.
 
-        The subscription begins with the present members, conflicts, records and the user events
-        that are remembered, also those from before this agent joined. If the agent has missed user
-        events since its start or its snapshot, :class:`~rumor.EventsLost` follows, unless a
-        subscription that has ended has read of all losses. With ``records=False`` it has no
-        :class:`~rumor.RecordChanged` events.
+        The subscription starts with the current members, conflicts and records, and the retained
+        user events, even those sent before this agent joined. With ``records=False``,
+        :class:`~rumor.RecordChanged` events are omitted.
+
+        If the agent has missed user events since it started, or since its snapshot,
+        :class:`~rumor.EventsLost` follows, unless a subscription that is now closed has already
+        read about every loss.
         """
         self._check_open(left_is_fine=True)
         first: list[AgentEvent] = [
@@ -298,7 +303,7 @@ class Agent(Driver):
 
     @property
     def keys(self) -> ClusterKeys:
-        """The keys of the whole cluster: list, install, use, remove, rotate.
+        """Cluster-wide key operations: list, install, use, remove and rotate.
 
         Raises :class:`~rumor.ConfigError` if the agent has no keyring.
         """
@@ -307,9 +312,9 @@ class Agent(Driver):
         return self._keys
 
     def lost_probes(self) -> dict[Name, tuple[int, int]]:
-        """Return (lost, sent) of the recent direct probes, for living members with a lost one."""
+        """Return ``{name: (lost, sent)}`` for live members that missed a recent direct probe."""
         return self._swim.lost_probes()
 
     def statistics(self) -> AgentStatistics:
-        """Return numbers of members, work and traffic."""
+        """Return member counts, and protocol and traffic counters."""
         return AgentStatistics(swim=self._swim.statistics(), **asdict(self._datagrams.traffic))

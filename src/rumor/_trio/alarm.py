@@ -1,4 +1,4 @@
-"""An alarm whose time can be changed while a task waits for it."""
+"""An alarm that can be rescheduled while a task waits for it."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The driver: the loop of one agent under trio.
+"""The driver: an agent's main loop under trio.
 
-It passes events to the core and carries out its effects; the rules are in :mod:`rumor.core`.
-It has one rule of its own: it takes all datagrams that have arrived before a timer fires. So
-after a pause of the process, queued acks are handled before timeouts.
+The driver feeds events to :mod:`rumor.core` and performs the resulting effects. Its only rule is to
+drain all received datagrams before firing a timer, so that queued acks are handled before timeouts
+after a process pause.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ class Driver:
         self._publisher.lost = 0
 
     def close(self) -> None:
-        """End all subscriptions, calls and polls."""
+        """Close all subscriptions, calls and polls."""
         self._closed = True
         for call in self._calls.values():
             call.complete(None)

@@ -1,14 +1,15 @@
 """Key operations on all members of a running cluster.
 
-Each operation is a query (:mod:`rumor._core.queries`), so it is encrypted with the present key, and
+Each operation is a query (:mod:`rumor._core.queries`), so it is encrypted with the current key, and
 each member reports its result. A rotation takes three operations, each finished on all members
-before the next begins: *install* the new key, *use* it, and *remove* the old one. Before `use` and
-`remove` the keys of all members are listed: an operation that would lock one out is not sent. Nor
-is it while any member counts another as failed, because that one may only be cut off, with the old
-key. All members are asked for this, since a newcomer does not learn of earlier failures.
+before the next begins: *install* the new key, *use* it, and *remove* the old one.
 
-An answer is the members' keys by their fingerprints, the primary one first, and an error if there
-was one::
+`use` and `remove` first list every member's keys, and stop if they would lock a member out. They
+also stop while any member considers another failed, because the failed member may merely be
+partitioned and still use the old key. Every member is asked, since a newcomer does not learn of
+earlier failures.
+
+An answer contains the member's key fingerprints, primary first, followed by any error message::
 
     count(1) fingerprint(8) … text
 """
@@ -53,7 +54,7 @@ _REPEAT = "Repeat the call when all members answer"
 
 @frozen
 class Held:
-    """The fingerprints of the keys of one member, the primary one first."""
+    """The fingerprints of one member's keys, primary first."""
 
     fingerprints: tuple[str, ...]
     error: str = ""
@@ -64,18 +65,18 @@ class KeyReport:
     """The result of one key operation."""
 
     held: Mapping[Name, Held]
-    """The present keys of each member that answered."""
+    """The current keys of each member that answered."""
     silent: tuple[Name, ...]
     """Members that did not answer; their keys are unknown."""
 
     @property
     def failed(self) -> Mapping[Name, str]:
-        """The error of each member at which the operation failed."""
+        """The error message from each member on which the operation failed."""
         return {name: held.error for name, held in self.held.items() if held.error}
 
     @property
     def is_complete(self) -> bool:
-        """True if every living member has carried out the operation."""
+        """True if the operation succeeded on every live member."""
         return not self.silent and not self.failed
 
     @property
@@ -110,21 +111,23 @@ class ClusterKeys:
     """The latest operation that was carried out; older ones that arrive late are refused."""
 
     async def list(self) -> KeyReport:
-        """Return the keys of all members."""
+        """Report which keys each member holds."""
         return await self._order(LIST)
 
     async def install(self, key: bytes) -> KeyReport:
-        """Let all members decrypt with this key, too.
+        """Install a decryption key on every member.
 
-        Raises :class:`~rumor.KeysIncomplete` if not all living members did; call it again.
+        Raises :class:`~rumor.KeysIncomplete` unless every live member installed it. It is safe to
+        retry.
         """
         return _checked("install", await self._order(INSTALL, _sound(key)), "no member uses it yet")
 
     async def use(self, key: bytes, *, force: bool = False) -> KeyReport:
-        """Let all members encrypt with this key, if all hold it.
+        """Make this key the primary key on every member.
 
-        Raises :class:`~rumor.KeysIncomplete` if they do not, if it failed at some, or while
-        a member counts as failed, unless `force` accepts that it stays outside.
+        Raises :class:`~rumor.KeysIncomplete` if a member lacks the key, if the operation fails on a
+        member, or if any member is marked as failed. Pass `force` to proceed despite failed
+        members, which locks them out.
         """
         wanted = Keyring.fingerprint(_sound(key))
         held = await self._list_before("use", force=force)
@@ -138,18 +141,19 @@ class ClusterKeys:
         return _checked("use", await self._order(USE, key), "all of them read both keys")
 
     async def remove(self, key: bytes, *, force: bool = False) -> KeyReport:
-        """Remove a key from all members, unless a member encrypts with it.
+        """Remove a key from every member.
 
-        Raises :class:`~rumor.KeysIncomplete` if one does, if it failed at some, or while a
-        member counts as failed, unless `force` accepts that it stays outside.
+        Raises :class:`~rumor.KeysIncomplete` if a member still encrypts with the key, if the
+        operation fails on a member, or if any member is marked as failed. Pass `force` to proceed
+        despite failed members, which locks them out.
         """
         return await self._remove(Keyring.fingerprint(_sound(key)), force=force)
 
     async def rotate(self, key: bytes, *, force: bool = False) -> KeyReport:
-        """Install a new key everywhere, use it everywhere, remove all others everywhere.
+        """Install a new key on every member, make it the primary key, and remove all others.
 
-        Raises :class:`~rumor.KeysIncomplete` as soon as a step is not finished everywhere;
-        the cluster keeps working, and the call may be repeated. For `force` see :meth:`use`.
+        Raises :class:`~rumor.KeysIncomplete` as soon as a step fails to complete everywhere. The
+        cluster keeps working, and it is safe to retry. See :meth:`use` for `force`.
         """
         await self.install(key)
         report = await self.use(key, force=force)

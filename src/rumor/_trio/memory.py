@@ -1,4 +1,4 @@
-"""A network within the process, for tests without sockets and in virtual time.
+"""An in-memory network for tests that run in virtual time, without sockets.
 
 Pass :meth:`MemoryNetwork.open_port` to :func:`rumor.open_agent` as ``open_port``. With trio's
 ``MockClock`` an hour passes in a moment. Datagrams can be lost, and the network can be partitioned.
@@ -23,11 +23,11 @@ QUEUE_MAX = 4_096
 
 @define
 class MemoryNetwork:
-    """A network of ports."""
+    """An in-memory network that can drop datagrams and be partitioned."""
 
     random: Random | None = None
     loss: float = 0.0
-    """The fraction of datagrams that is lost, 0 to 1; it needs `random`."""
+    """The fraction of datagrams to drop, from 0 to 1. Requires `random`."""
     _ports: dict[Address, MemoryPort] = field(factory=dict)
     _cut: frozenset[Address] = frozenset()
 
@@ -37,7 +37,7 @@ class MemoryNetwork:
         *,
         listener: trio.abc.Listener[trio.abc.Stream] | None = None,
     ) -> MemoryPort:
-        """Open a port; see :class:`rumor._trio.ports.OpenPort`."""
+        """Open a port; see :class:`rumor.OpenPort`."""
         host, number = bind
         while number == 0 or (bind[1] == 0 and (host, number) in self._ports):
             number = max((n for _, n in self._ports), default=10_000) + 1
@@ -53,7 +53,7 @@ class MemoryNetwork:
         self._cut = frozenset(addresses)
 
     def heal(self) -> None:
-        """End the partition."""
+        """Heal the partition."""
         self._cut = frozenset()
 
     def find(self, source: Address, to: Address) -> MemoryPort | None:

@@ -1,4 +1,4 @@
-"""Opening an agent: its port, its core and its tasks, until a context ends."""
+"""Agent start-up and shutdown: the port, the core and the background tasks."""
 
 from __future__ import annotations
 
@@ -56,32 +56,33 @@ async def open_agent(
     snapshot: Path | str | None = None,
     rejoin_after_leave: bool = False,
 ) -> AsyncIterator[Agent]:
-    """Run one member of a cluster until the context ends.
+    """Run a cluster member for the duration of an ``async with`` block.
 
     Args:
         name: unique in the cluster, 1 to 128 bytes.
         bind: ``"host:port"`` or a pair, for UDP and TCP; port 0 selects a free one. The host ``::``
             stands for all addresses of the machine, IPv6 and IPv4.
         advertise: the host and port at which others reach this member, if `bind` is a wildcard or
-            behind NAT. If the host is a name, the member follows the changes of its address.
+            behind NAT. If the host is a name, the member tracks changes to its address.
         meta: metadata that all members see, at most 512 bytes when encoded.
-        seeds: see `rumor.Seed`. The context begins soon after the first has answered, or when
-            all have failed. The agent keeps trying them; :meth:`Agent.join` reports errors.
-        config: times and limits; by default those for a LAN.
+        seeds: see `rumor.Seed`. The block is entered soon after the first seed answers, or once all
+            have failed. The agent keeps retrying them; :meth:`Agent.join` reports errors.
+        config: timing and limits; defaults to the LAN preset.
         cluster: the name of the cluster, at most 64 bytes. Agents with different names ignore each
             other. Clusters without a name stay apart unless they have a seed in common.
-        cluster_is_unique: false if `cluster` is a default that unrelated clusters may have, too.
-            They are then kept apart like clusters without a name.
+        cluster_is_unique: false if `cluster` is a default that unrelated clusters may share. They
+            are then kept apart like clusters without a name.
         keyring: the keys of the cluster. Without them nothing is encrypted or authenticated.
         listener: accepts the TCP streams that begin with ``RUM1``, if the port is shared with other
             protocols. The agent closes it.
-        open_port: the network; by default sockets. For another one, implement :class:`Port`.
+        open_port: the transport; defaults to sockets. Implement :class:`Port` to supply your own.
         random: the source of random choices; by default seeded by the system.
-        snapshot: a file of this agent with the members that it contacts after a restart.
-        rejoin_after_leave: contact them also if the agent has left with :meth:`Agent.leave`.
+        snapshot: a file in which the agent saves the members to contact after a restart.
+        rejoin_after_leave: contact the saved members even after :meth:`Agent.leave`.
 
-    Raises :class:`~rumor.ConfigError` for invalid arguments, and ``OSError`` if the address
-    is in use. If the context ends without :meth:`Agent.leave`, the other members report a failure.
+    Raises :class:`~rumor.ConfigError` for invalid arguments, and ``OSError`` if the address is in
+    use. If the block exits without :meth:`Agent.leave`, the other members report a failure.
+
     """
     require_trio("rumor")
     config = Config.lan() if config is None else config

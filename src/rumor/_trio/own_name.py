@@ -1,7 +1,7 @@
 """The address of an agent whose `advertise` is a host name.
 
-Gossip carries only IP addresses. So the agent looks its own name up, again and again, and tells the
-others when the answer changes.
+Gossip carries only IP addresses, so the agent resolves its own name periodically and announces any
+change.
 
 On the agent's own machine the name may be of no use: Debian maps it to 127.0.1.1, and a new
 container may start before DNS knows it. The agent then advertises the address from which it reaches

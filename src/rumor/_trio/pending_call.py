@@ -1,4 +1,4 @@
-"""A call of the user that waits until the core has completed it."""
+"""A user's call that is waiting for the core to complete it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Queries as users see them: polls for their own, and questions from others."""
+"""The public side of queries: a `Poll` for the sender, and a `Question` for each receiver."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ TIMEOUT_MAX = 3_600.0
 
 @frozen
 class Response:
-    """The answer of one member."""
+    """One member's answer to a query."""
 
     source: Name
     payload: bytes
 
 
 class Poll:
-    """A query of this agent: an asynchronous iterator over the answers, as they arrive.
+    """An async iterator over the answers to a query, in order of arrival.
 
-    It ends when the time of the query is up. Each member answers at most once. Members that do not
-    answer, or whose answer was lost, are missing.
+    Iteration stops when the query times out. Each member appears at most once, and not at all if it
+    did not answer or its answer was lost.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class Poll:
         self.close()
 
     def close(self) -> None:
-        """End the iteration after the answers that were not read yet."""
+        """Stop iterating once the buffered answers have been read."""
         self._closed = True
         self._changed.set()
 
@@ -102,9 +102,9 @@ class Question:
         return self._query.payload
 
     async def answer(self, payload: bytes = b"") -> None:
-        """Answer. Only the first answer counts, and none after the time of the query is up.
+        """Answer the query. Only the first answer counts, and only until the query times out.
 
-        Raises :class:`~rumor.QueryInvalid` if the payload takes more than 768 bytes, and
+        Raises :class:`~rumor.QueryInvalid` if the payload exceeds 768 bytes, and
         :class:`~rumor.AgentClosed` if the agent was closed.
         """
         try:

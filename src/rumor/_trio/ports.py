@@ -1,7 +1,7 @@
 """Ports: an agent's network endpoint for datagrams and streams at one address.
 
 An agent uses its network only through :class:`Port`. :func:`open_sockets` opens UDP and TCP
-sockets; :mod:`rumor._trio.memory` has a network within the process, for tests and simulations.
+sockets; :mod:`rumor._trio.memory` provides an in-memory network for tests and simulations.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ PORT_ATTEMPTS_MAX = 32
 class Port(Protocol):
     """The network endpoint of one agent. `rumor.testing.PORT_CHECKS` tests an implementation.
 
-    Datagrams may be lost, repeated and reordered. A stream delivers its bytes in order, or breaks.
-    An address is an IP address and a port number, but only the transport interprets it.
+    Datagrams may be lost, duplicated and reordered. A stream delivers its bytes in order, or
+    breaks. An address is an IP address and a port number, but only the transport interprets it.
     """
 
     @property
@@ -40,7 +40,7 @@ class Port(Protocol):
         """Accepts the streams that others open; the agent closes it."""
 
     def send_nowait(self, data: bytes, to: Address) -> bool:
-        """Send a datagram; return false if it was not sent. Never waits and never raises."""
+        """Send a datagram; return false if it was not sent. Never blocks or raises."""
 
     def receive_nowait(self) -> tuple[bytes, Address]:
         """Return a datagram that has arrived and its source, or raise ``trio.WouldBlock``."""

@@ -1,4 +1,4 @@
-"""The seeds of an agent, kept as they were configured and resolved at each attempt."""
+"""An agent's seeds, stored as configured and resolved on every attempt."""
 
 from __future__ import annotations
 

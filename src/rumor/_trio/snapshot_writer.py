@@ -1,7 +1,7 @@
 """Keeps the snapshot of a member up to date while its agent runs.
 
 Changes are written twice a second, in a thread, so that a slow disk does not delay the agent. If
-the disk fails, the agent goes on, and the next change is another attempt.
+the disk fails, the agent keeps running and retries on the next change.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Counters of an agent's traffic, and the snapshot of them that users get."""
+"""An agent's traffic counters and statistics."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from rumor._core.swim import Statistics
 
 @define
 class Traffic:
-    """Counters of datagrams and streams. They start at zero with the agent."""
+    """Datagram and stream counters since the agent started."""
 
     datagrams_sent: int = 0
     datagrams_unsent: int = 0
@@ -18,25 +18,26 @@ class Traffic:
     """Payload bytes of datagrams, without UDP and IP headers."""
     datagrams_received: int = 0
     datagrams_malformed: int = 0
-    """Dropped, because they do not follow the protocol."""
+    """Datagrams dropped because they violate the protocol."""
     datagrams_foreign: int = 0
-    """Dropped, because they were sent to another cluster, or to a former owner of the address."""
+    """Datagrams dropped because they were meant for another cluster or for the address's previous
+    owner."""
     datagrams_unauthentic: int = 0
-    """Dropped, because they were sealed with none of the keys."""
+    """Datagrams dropped because no installed key authenticates them."""
     datagrams_replayed: int = 0
-    """Dropped, because they were recorded before, or sent to another process."""
+    """Datagrams dropped because they were replayed or meant for another process."""
     datagrams_challenged: int = 0
     """Sealed datagrams between processes that did not know each other yet; see
     `rumor.wire._sealing`."""
     streams_served: int = 0
     streams_refused: int = 0
-    """Closed at once, because too many were open."""
+    """Streams closed immediately because too many were open."""
     streams_failed: int = 0
     """Streams in either direction that ended with an error."""
 
 
 @define(kw_only=True)
 class AgentStatistics(Traffic):
-    """Numbers about one agent at one moment: the counters of its traffic, and those of its core."""
+    """A snapshot of an agent's traffic and protocol counters."""
 
     swim: Statistics

@@ -1,7 +1,6 @@
-"""The streams of an agent: those that it opens, and those that others open to it.
+"""An agent's inbound and outbound streams.
 
-Both are limited in number and in time. No fault of another member or of the network stops the
-agent.
+Both are limited in number and duration. A faulty peer or network never stops the agent.
 """
 
 from __future__ import annotations

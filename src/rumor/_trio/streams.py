@@ -1,4 +1,4 @@
-"""Streams: one request and one reply, each in a frame that begins with its length.
+"""Streams: one request and one reply, each in a length-prefixed frame.
 
 Without keys::
 

@@ -1,4 +1,4 @@
-"""Subscriptions to the events of an agent, and the log records of these events."""
+"""Subscriptions to an agent's events, and event logging."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ log = logging.getLogger("rumor")
 
 
 class Subscription:
-    """An asynchronous iterator over events; it ends when the agent closes.
+    """An async iterator over events, which stops when the agent closes.
 
-    It begins with the present members and the user events that are remembered. A subscriber that
-    falls behind by more than `events_max` events gets those that were kept, then one
-    :class:`~rumor.EventsLost`, then the events that follow.
+    It starts with the current members and the retained user events. A subscriber that falls more
+    than `events_max` events behind receives the buffered events, then one
+    :class:`~rumor.EventsLost`, and then any later events.
     """
 
     def __init__(self, first: Iterable[AgentEvent], events_max: int) -> None:
@@ -55,7 +55,7 @@ class Subscription:
         self._changed.set()
 
     def close(self) -> None:
-        """End the iteration after the events that were not read yet."""
+        """Stop iterating once the buffered events have been read."""
         self._closed = True
         self._changed.set()
 

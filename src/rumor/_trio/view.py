@@ -1,4 +1,4 @@
-"""Members and events as users see them, with readable metadata."""
+"""Members and events as users see them, with decoded metadata."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ from rumor.wire._codec import tags_of
 
 @frozen
 class Member:
-    """One member of the cluster, as it was known at one moment."""
+    """A snapshot of what is known about one cluster member."""
 
     name: Name
     address: Address
     """Host and port, the same for UDP and TCP."""
     meta: Mapping[str, str]
-    """The member's metadata; empty if it cannot be read."""
+    """The member's metadata; empty if it cannot be decoded."""
     health: Health
     incarnation: Incarnation
     """The version of this record."""
     run_id: RunId = 0
-    """Identifies the member's process: each one draws a new number when it starts."""
+    """A random number that identifies the member's process and changes on every restart."""
 
 
 MembershipEvent: TypeAlias = (
@@ -61,7 +61,7 @@ MembershipEvent: TypeAlias = (
 """An event about a member, such as `Joined` or `Failed`."""
 
 AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
-"""The items of a subscription."""
+"""Any event that a subscription yields."""
 
 
 def member_of(peer: Peer) -> Member:

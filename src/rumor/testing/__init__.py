@@ -1,7 +1,7 @@
 """Tools to test applications that use gossip.
 
-`simulate` runs an application on the members of a cluster that lose datagrams, crash, leave, are
-cut off and come back, in virtual time and from a seed::
+`simulate` runs an application on a cluster whose members lose datagrams, crash, leave, are
+partitioned and come back. Runs use virtual time and are reproducible from a seed::
 
     from rumor.testing import simulate
 
@@ -25,8 +25,8 @@ cut off and come back, in virtual time and from a seed::
     def test_presence():
         simulate(Presence, outcome=everybody_is_seen)
 
-`MemoryNetwork` is for tests of your own under trio's `MockClock`. `PORT_CHECKS` tests a transport
-of your own. See `docs/reference/simulations.md`.
+`MemoryNetwork` lets you write your own tests under trio's `MockClock`. `PORT_CHECKS` tests a custom
+transport. See `docs/reference/simulations.md`.
 """
 
 from quorumkit._simulation.seeds import SimulationFailed

@@ -1,8 +1,8 @@
 """`simulate`: runs an application on real agents, under faults that a seed determines.
 
-Each member is an agent of `open_agent` on a network in memory, in virtual time, with an application
-of yours. First there are crashes and partitions. Then the network heals and most members run again:
-now your applications must converge, and stay converged.
+Each member runs a real agent and your application, on an in-memory network and in virtual time. A
+run starts with crashes and partitions. Then the network heals and most members restart, after which
+the applications must converge and stay converged.
 """
 
 from __future__ import annotations
@@ -68,26 +68,27 @@ def simulate(
     """Run an application on members that crash, leave, lose datagrams and are partitioned.
 
     Args:
-        application: makes an application for each start of a member. Its `run` is the workload:
-            it raises (`assert`) if something is impossible. After `AgentClosed`, `JoinFailed`,
-            `KeysIncomplete`, `NotFailed`, `Overloaded` or `trio.TooSlowError`, also from a nursery,
+        application: creates an application each time a member starts. Its `run` is the workload: it
+            raises (`assert`) if an invariant is violated. After `AgentClosed`, `JoinFailed`,
+            `KeysIncomplete`, `NotFailed`, `Overloaded` or `trio.TooSlowError`, even from a nursery,
             a new application takes its place.
-        outcome: gets the applications of the running members by name; raises or returns False
+        outcome: receives the applications of the running members by name; raises or returns False
             unless they have converged. It is called repeatedly after the faults have ended, and
             must pass for several periods in a row.
-        seeds: one run each. `SIMULATE_SEED` in the environment replaces them.
-        seconds: virtual seconds of faults in each run; None: 60 times `Config.probe_interval`.
+        seeds: the random seeds, one per run. The `SIMULATE_SEED` environment variable overrides
+            them.
+        seconds: virtual seconds of faults in each run; by default 60 times `Config.probe_interval`.
         members: the number of members.
         config: the settings of the agents; `Config.local()` by default.
 
     Returns:
-        The numbers of `runs`; of `completed` applications, which returned or ran to the end, and
+        Counts of `runs`; of `completed` applications, which returned or ran to the end, and
         `interrupted` ones; and of `crashes`, `leaves`, `restarts`, `partitions`, `losses` and
         `repairs` of the network.
 
     Raises:
-        SimulationFailed: the run of a seed failed, and no further one was begun; or no application
-            was completed in any run.
+        SimulationFailed: a run failed, in which case the remaining seeds are skipped; or no
+            application completed in any run.
 
     """
     duration = FAULT_PERIODS * config.probe_interval if seconds is None else seconds

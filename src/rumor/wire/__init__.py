@@ -1,4 +1,4 @@
-"""Gossip as bytes: the codec of datagrams, and the limits of its formats."""
+"""The gossip wire format: its codec and size limits."""
 
 from quorumkit._lazy import lazy_names
 

@@ -1,4 +1,4 @@
-"""The wire format: bytes of datagrams and streams, strictly checked when they are received.
+"""The wire format of datagrams and streams, which is validated strictly on receipt.
 
 A datagram has a version, a label, and one CBOR item (RFC 8949)::
 
@@ -11,20 +11,19 @@ Then it carries one frame in each direction: four bytes of length, and that many
     00 oldest(1) newest(1) length(1) additions(length) 04 label(4) [kind, field, …]
     └────────────────── the offer ───────────────────┘
 
-The *offer* has the sender's versions (:mod:`quorumkit._net.versions`), and room for the
-additions of later releases, which are ignored. A member writes its oldest version to another until
-it has seen that one's offer. The reply to a request without a common version is the offer alone.
+The *offer* contains the sender's versions (:mod:`quorumkit._net.versions`), and room for the
+additions of later releases, which are ignored. A member uses its oldest version until it has seen
+the peer's offer. The reply to a request without a common version is the offer alone.
 
 The *label* is a hash of the cluster's name and of the receiving member's name. So a member ignores
 what was sent to the former owner of its address, or to another cluster. The label for any member,
 in which the member's name is empty, is accepted on streams only: it is used for seeds.
 
 A member that knows the ID of its cluster puts ``06`` and a hash of that ID (4) before the ``04``.
-Members with another ID ignore it, although all names are equal.
+Members with another ID ignore it, even if all names match.
 
-Nothing is coerced: the text ``"5"`` is not a number, neither is ``True``. Numbers that are not
-encoded in the shortest way are refused, and so are bytes after the item. Received bytes raise no
-other exception than :class:`~rumor.ProtocolError`.
+Nothing is coerced: neither the string ``"5"`` nor ``True`` is a number. Non-minimal number
+encodings and trailing bytes are rejected. Decoding raises only :class:`~rumor.ProtocolError`.
 """
 
 from __future__ import annotations
@@ -75,11 +74,11 @@ LABELS_MAX: Final = 65_536
 
 
 STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A driver refuses a longer frame."""
+"""The maximum frame size in bytes. Drivers reject larger frames."""
 
 CLUSTER_BYTES_MAX: Final = 64
 LENGTH_BYTES: Final = 4
-"""The size of the length that precedes each message on a stream."""
+"""The size in bytes of the length prefix on each stream frame."""
 
 DEPTH_MAX: Final = 8
 """Limit for nested CBOR items; those of this protocol nest to 6."""
@@ -90,7 +89,7 @@ _gossip_items = each(gossip_item)
 class Wire:
     """Encodes and decodes the datagrams and frames of one member.
 
-    `cluster` is the name of the cluster; an empty one stands for clusters without a name.
+    `cluster` is the cluster name, or an empty string for an unnamed cluster.
     """
 
     def __init__(self, cluster: str, name: Name) -> None:
@@ -104,34 +103,34 @@ class Wire:
         """Decides whether a member without a cluster ID reads what one with an ID sends by name."""
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Mark all that is written from now on with this ID, and refuse other marks."""
+        """Tag all outgoing messages with this cluster ID, and reject those with a different ID."""
         self._mark = MARKED + label(cluster_id, "")
 
     def pack(self, recipient: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
-        """Write a datagram to a member; message and gossip items come from :func:`encode`."""
+        """Build a datagram for a member; message and gossip items come from :func:`encode`."""
         count = _array_head(len(gossip)) if gossip else b"\x80"
         data = b"".join((_VERSION, self._label(recipient), b"\x82", message, count, *gossip))
         return self._mark + data
 
     def unpack(self, data: bytes) -> tuple[Message, tuple[GossipItem, ...]]:
-        """Read a datagram, or raise :class:`~rumor.ProtocolError`."""
+        """Decode a datagram, or raise :class:`~rumor.ProtocolError`."""
         data = self._unmarked(data)
         message, items = as_list(self._open(data, (self._mine,)), 2)
         return build(MESSAGES, message), () if items == [] else _gossip_items(items)
 
     def pack_frame(self, item: Request | Reply, recipient: Name | None = None) -> bytes:
-        """Write a frame, with its length, to one member or to any."""
+        """Build a length-prefixed frame, addressed to one member or to any."""
         head = _VERSION + self._label(recipient or "")
         body = OFFER + self._mark + head + cbor2.dumps(encoded_fields(item))
         return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
     def unpack_request(self, body: bytes) -> Request:
-        """Read a frame without its length, or raise :class:`~rumor.ProtocolError`."""
+        """Decode a request (without its length prefix), or raise :class:`~rumor.ProtocolError`."""
         request: Request = build(REQUESTS, self._open_frame(body))
         return request
 
     def unpack_reply(self, body: bytes) -> Reply:
-        """Read a frame without its length, or raise :class:`~rumor.ProtocolError`."""
+        """Decode a reply (without its length prefix), or raise :class:`~rumor.ProtocolError`."""
         reply: Reply = build(REPLIES, self._open_frame(body))
         return reply
 
@@ -176,15 +175,15 @@ def label(cluster: str, recipient: Name) -> bytes:
 
 
 def encode(item: GossipItem | Message) -> bytes:
-    """Encode one gossip item or message, as :class:`~rumor._core.swim.Swim` needs it."""
+    """Encode a gossip item or message. Pass this function to :class:`~rumor.core.Swim`."""
     return cbor2.dumps(encoded_fields(item))
 
 
 def encode_meta(meta: Mapping[str, str]) -> bytes:
     """Encode metadata; equal mappings give equal bytes.
 
-    Raises :class:`~rumor.MetaTooLarge` if the bytes exceed the limit, and ``TypeError`` if a
-    key or a value is not a text.
+    Raises :class:`~rumor.MetaTooLarge` if the bytes exceed the limit, and ``TypeError`` if a key or
+    a value is not a string.
     """
     for text in (*meta.keys(), *meta.values()):
         if type(text) is not str:
@@ -208,7 +207,7 @@ def decode_meta(data: bytes) -> dict[str, str]:
 
 
 def tags_of(meta: bytes) -> Mapping[str, str]:
-    """Return metadata as users see it; none if it cannot be read."""
+    """Decode metadata, returning an empty mapping if it is malformed."""
     try:
         return MappingProxyType(decode_meta(meta))
     except ProtocolError:

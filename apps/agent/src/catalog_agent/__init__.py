@@ -1,5 +1,5 @@
-"""The command `catalog`: a registry server that speaks Consul's HTTP API and DNS.
+"""The `catalog` command: a registry server that speaks Consul's HTTP API and DNS.
 
-It is an application of the library `quorumkit`: the standard registry of `catalog`, some features
-of its own (`catalog_agent.features`), and the interfaces `http`, `dns` and `cli` in front of them.
+This application builds on `quorumkit`. It extends the standard `catalog` registry with
+`catalog_agent.features`, and exposes it through the `http`, `dns` and `cli` interfaces.
 """

@@ -1,4 +1,4 @@
-"""The usual ports of agents, and the form of an address that is not `host:port`."""
+"""The agent's default ports, and the syntax of addresses other than `host:port`."""
 
 PORT = 8300
 """The port in the default of `AgentConfig.bind`."""

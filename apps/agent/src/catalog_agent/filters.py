@@ -17,7 +17,7 @@ accepts an instance with at least one critical check. So does `!=`: use `not` to
 A key that a map does not have is unequal to every value.
 
 `parse_filter` takes a description of the values' fields. With it, an unknown field or an operator
-that does not fit the field's type is an error, and not a filter that accepts nothing.
+that does not fit the field's type is an error rather than a filter that matches nothing.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Regular expressions from users, matched in linear time.
 
 Users send patterns with events, prepared queries and filters, and servers and agents match them.
-Python's own engine backtracks: one short pattern can keep it busy for hours. RE2 needs time that is
-linear in the length of the text, whatever the pattern, and is also the syntax that Consul accepts.
+Python's own engine backtracks: one short pattern can keep it busy for hours. RE2 runs in linear
+time for any pattern, and its syntax is the one that Consul accepts.
 """
 
 from __future__ import annotations

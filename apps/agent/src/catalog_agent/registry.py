@@ -1,4 +1,4 @@
-"""The registry of the agent: the library's standard parts, and what the agent adds to them."""
+"""The agent's registry: the library's standard parts plus the agent's own."""
 
 from __future__ import annotations
 

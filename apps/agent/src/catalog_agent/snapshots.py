@@ -1,4 +1,4 @@
-"""Snapshots: backup files of `quorum`, perhaps in an archive as Consul's tools expect it.
+"""Snapshots: `quorum` backup files, optionally in the archive that Consul's tools expect.
 
 The HTTP interface returns the archive, and both that interface and the command restore either form.
 """

@@ -1,4 +1,4 @@
-"""Calling services: a client-side load balancer, and the registration of web applications.
+"""A client-side load balancer for calling services, and registration for web applications.
 
     http = httpx.Client(transport=catalog_balancer.httpx.Transport(Balancers()))
     http.get("http://web/")

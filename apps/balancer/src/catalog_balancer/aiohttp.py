@@ -1,4 +1,4 @@
-"""A middleware with which aiohttp calls services: `ClientSession(middlewares=[Middleware(b)])`."""
+"""aiohttp middleware for calling services: `ClientSession(middlewares=[Middleware(b)])`."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ right only if the service has one instance, which may just have closed an idle c
 
 
 class Middleware:
-    """Sends requests for `http://NAME/` to an instance of that service, and others as usual.
+    """Routes `http://NAME/` to an instance of that service, and passes other requests through.
 
-    Errors are those of aiohttp, with a note about the instances; `ClientConnectionError` if there
-    is no instance. The timeouts `sock_connect` and `sock_read` apply to each attempt, and `total`
-    to all together: set `sock_read`, so that a frozen instance costs only one attempt.
+    Raises aiohttp's usual errors, with a note about the instances, and `ClientConnectionError` if
+    there is no instance. The timeouts `sock_connect` and `sock_read` apply to each attempt, and
+    `total` to the whole request. Set `sock_read` so that a frozen instance costs only one attempt.
     """
 
     def __init__(self, balancers: Balancers) -> None:

@@ -1,9 +1,10 @@
 """Registers an ASGI application while it runs: `app = Registered(app, Service("web", port=80))`.
 
 ASGI tells an application about the shutdown only after the server has closed its port. Consumers
-must stop calling before that, so this module takes over SIGTERM from the server. It leaves the
-registry, ends each connection with its next response, stops accepting connections, and then passes
-the signal on. A server closes the connections that seem idle, so none may be about to be used.
+must stop calling before that, so this module takes over SIGTERM from the server. It deregisters the
+service, closes each connection after its next response, stops accepting connections, and then
+passes the signal on. The server then closes connections that look idle, so no client must be about
+to reuse one.
 """
 
 from __future__ import annotations
@@ -48,24 +49,25 @@ PORT_POLLS_SILENT: Final = 100
 
 
 class Registered:
-    """An ASGI application that is registered from its startup until its shutdown.
+    """Wraps an ASGI application and keeps it registered from start-up to shutdown.
 
-    The instance is registered as soon as its port accepts connections, also if the agent starts
-    later. Several workers of one server hold the registration together, until the last one ends.
-    It needs the lifespan protocol of the server, which `app` itself need not support.
+    The instance is registered as soon as its port accepts connections, even if the agent starts
+    later. A server's workers share the registration until the last one exits. The server must
+    support the lifespan protocol, but `app` need not.
 
     Args:
         app: the application.
         service: its name and port. The default ID is `NAME-PORT`, or `NAME-ADDRESS-PORT` if it has
-            an address. It gets a TTL check unless it has one. All TTL checks get heartbeats as long
-            as the application's event loop runs.
-        agent: `host:port` of this machine's agent. This and the next two arguments have the same
-            defaults as those of `Balancers`.
-        secret: the cluster's secret; by default `$QUORUM_SECRET`, or that in `$QUORUM_SECRET_FILE`.
+            an address. A TTL check is added if it has none. All TTL checks receive heartbeats as
+            long as the application's event loop runs.
+        agent: `host:port` of this machine's agent. The connection arguments have the same defaults
+            as in `Balancers`.
+        secret: the cluster's secret; by default `$QUORUM_SECRET` or the contents of
+            `$QUORUM_SECRET_FILE`.
         trust: the certificates for TLS to the agent.
         token: an access token.
-        drain: the seconds after SIGTERM and the deregistration for which the server still accepts
-            requests, until all consumers have noticed. SIGINT ends this time.
+        drain: how many seconds to keep accepting requests after SIGTERM and deregistration, so that
+            consumers have time to notice. SIGINT cuts this short.
 
     Raises:
         ValueError: the service has no port, or `drain` is negative.

@@ -52,10 +52,10 @@ class Connected(Protocol):
 
 
 class Balancer:
-    """Chooses among the instances of one service; any thread may use it.
+    """A thread-safe load balancer for the instances of one service.
 
-    `Balancers` makes balancers that follow the registry. One that you make yourself gets its
-    instances from `update`.
+    `Balancers` creates balancers that track the registry. If you create one yourself, supply its
+    instances with `update`.
     """
 
     def __init__(
@@ -101,20 +101,21 @@ class Balancer:
                 self._disconnect_if_gone(address)
 
     def pick(self, key: str | bytes | None = None, *, timeout: float = 0.0) -> Pick:
-        """Choose an instance for the block of a `with` or an `async with` statement.
+        """Choose an instance for the duration of a `with` or `async with` block.
 
             with balancer.pick() as instance:
                 call(instance.host, instance.port)
 
-        An exception that leaves the block counts against the instance, so catch those that are the
-        request's own fault inside it. `Pick.retry` repeats a request on another instance.
+        An exception that escapes the block counts against the instance, so catch errors caused by
+        the request itself inside the block. Use `Pick.retry` to retry on another instance.
 
         Args:
-            key: requests with equal keys go to the same instance while that one is usable.
-            timeout: the seconds that the caller can wait for an instance that is being reloaded.
+            key: requests with equal keys go to the same instance while it is usable.
+            timeout: how many seconds the caller can wait for an instance that is being reloaded.
 
         Raises:
-            NoInstance: on entering the block, if no instance came in time; see `config.wait`.
+            NoInstance: on entering the block, if no instance became available in time; see
+                `config.wait`.
 
         """
         return Pick(self, key, timeout)
@@ -126,7 +127,7 @@ class Balancer:
             return pool.statistics()
 
     def note_use(self) -> None:
-        """Tell `Balancers` that the program still needs this service."""
+        """Mark this service as still in use, so that `Balancers` keeps tracking it."""
         self.used_at = time.monotonic()
         if (on_use := self.on_use) is not None:
             on_use()
@@ -141,7 +142,7 @@ class Balancer:
         return now + max(WAIT_SECONDS, NO_TIMEOUT_SECONDS if timeout is None else timeout)
 
     def add_connected(self, connected: Connected) -> None:
-        """Tell an adapter from now on when to close its connections; it is referenced weakly."""
+        """Register an adapter, by weak reference, to be told when to close its connections."""
         with self._lock:
             self._connected.add(connected)
 
@@ -177,7 +178,7 @@ class Balancer:
 
 
 class Pick:
-    """One request with its attempts; made by `Balancer.pick`.
+    """One request and its attempts, created by `Balancer.pick`.
 
     Enter it once for each attempt:
 
@@ -240,13 +241,13 @@ class Pick:
         self.__exit__(kind, error, traceback)
 
     def retry(self, failure: Exception | str, *, safe: bool) -> bool:
-        """Record a failure of the present attempt; return whether the request may be repeated.
+        """Record that the current attempt failed, and return whether the request may be retried.
 
-        If the result is true, leave the block and enter it again, which gives another instance.
+        If the result is true, exit the block and enter it again to get another instance.
 
         Args:
-            failure: an exception if the instance gave no answer, or a text about an answer that
-                reports its failure, such as `status 503`.
+            failure: an exception if the instance did not respond, or a string that describes an
+                error response, such as `status 503`.
             safe: true if the request was not sent, or is idempotent.
 
         """
@@ -266,11 +267,11 @@ class Pick:
         return True
 
     def abandon(self) -> None:
-        """End the attempt without blaming the instance, for an error of the caller's own."""
+        """End the attempt without penalizing the instance, because the caller was at fault."""
         self._finish(None)
 
     def explain(self) -> str:
-        """Return a sentence about the failure, with the service and each of its instances."""
+        """Describe the failure, naming the service and each of its instances."""
         service, outage = self._balancer.service, self._balancer.outage
         with self._balancer._locked() as pool:
             reasons = pool.explain()

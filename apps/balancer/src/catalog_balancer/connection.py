@@ -1,4 +1,4 @@
-"""A connection to an agent in a thread of its own, which suits every kind of program."""
+"""An agent connection that runs in its own thread, so that any kind of program can use it."""
 
 from __future__ import annotations
 

@@ -64,23 +64,25 @@ class Balancers:
 
     The first use of a service subscribes to it. A daemon thread receives the changes, so requests
     never wait for the registry, and continue with the last known instances while it is down. The
-    thread starts at the first use, and again in the child of a `fork`.
+    thread starts on first use, and again in the child of a `fork`.
 
     Args:
         agent: `host:port` of an agent; by default `$CATALOG_AGENT`, else `127.0.0.1:8300`.
-        secret: the cluster's secret; by default `$QUORUM_SECRET`, or that in `$QUORUM_SECRET_FILE`.
+        secret: the cluster's secret; by default `$QUORUM_SECRET` or the contents of
+            `$QUORUM_SECRET_FILE`.
         trust: the certificates for TLS to the agent; by default the files in `$CATALOG_TLS_CA`,
             `$CATALOG_TLS_CERT` and `$CATALOG_TLS_KEY`.
-        token: an access token; by default that in `$CATALOG_TOKEN_FILE`, else `$CATALOG_TOKEN`.
+        token: an access token; by default the contents of `$CATALOG_TOKEN_FILE`, else
+            `$CATALOG_TOKEN`.
         config: the settings of all balancers.
-        services: other settings for single services, by name in any case.
+        services: per-service settings, keyed by case-insensitive service name.
         follow: for a custom registry, a function `(client, balancer)` that calls `balancer.update`
-            with each new list. It is started again after errors. It runs in the asyncio loop that
-            uses the balancers, or else under trio; an ordinary function gets a thread.
+            with each new list. It is restarted after errors. It runs in the asyncio loop that uses
+            the balancers, or else under trio; an ordinary function gets a thread.
         registry_type: the class of that registry, whose methods `follow` calls.
 
     Raises:
-        ConfigError: `agent` is not `host:port`, or one of those variables is wrong.
+        ConfigError: `agent` is not `host:port`, or one of these environment variables is invalid.
 
     """
 
@@ -112,10 +114,10 @@ class Balancers:
         )
 
     def for_host(self, host: str) -> Balancer | None:
-        """Return the balancer for the host of a URL, or `None` if that is not a service.
+        """Return the balancer for a URL's host, or `None` if the host is not a service.
 
-        Services are the names without a dot, except `localhost`, and the names that the agent's DNS
-        server has for them: `[TAG.]NAME.service[.DATACENTER].consul`.
+        A host is a service if it has no dot (except `localhost`), or if it has the form that the
+        agent's DNS server uses: `[TAG.]NAME.service[.DATACENTER].consul`.
         """
         host = host.lower()
         if "." not in host:
@@ -148,7 +150,7 @@ class Balancers:
         return balancer
 
     def close(self) -> None:
-        """End the subscriptions and the thread. A later use starts them again."""
+        """Stop the subscriptions and the background thread. They restart on next use."""
         if (following := self._by_process.pop(os.getpid(), None)) is not None:
             following.stop()
 

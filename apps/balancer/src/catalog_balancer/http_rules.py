@@ -1,4 +1,4 @@
-"""The rules that the adapters for HTTP libraries share."""
+"""Rules shared by the HTTP client adapters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transports with which httpx calls services: `httpx.Client(transport=Transport(balancers))`."""
+"""httpx transports for calling services: `httpx.Client(transport=Transport(balancers))`."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ from catalog_balancer import httpx_common
 
 
 class Transport(httpx_common.SyncTransport, httpx.BaseTransport):
-    """Sends requests for `http://NAME/` to an instance of that service, and others as usual.
+    """Routes `http://NAME/` to an instance of that service, and passes other requests through.
 
-    Errors are those of httpx; `ConnectError` if there is no instance. The client's timeouts apply
-    to each attempt.
+    Raises httpx's usual errors, and `ConnectError` if there is no instance. The client's timeouts
+    apply to each attempt.
 
     Args:
         balancers: the source of the instances.
-        settings: for `httpx.HTTPTransport`, such as `verify`, `proxy` and `limits`. All instances
-            together have at most `max_connections` in use; each keeps its own idle ones.
+        settings: passed to `httpx.HTTPTransport`, such as `verify`, `proxy` and `limits`.
+            `max_connections` limits active connections across all instances; each instance keeps
+            its own idle connections.
 
     """
 

@@ -1,4 +1,4 @@
-"""Transports with which httpx2 calls services: `httpx2.Client(transport=Transport(balancers))`."""
+"""httpx2 transports for calling services: `httpx2.Client(transport=Transport(balancers))`."""
 
 from __future__ import annotations
 

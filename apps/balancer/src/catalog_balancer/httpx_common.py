@@ -1,4 +1,4 @@
-"""The transports for httpx and httpx2, which have the same interface but classes of their own."""
+"""The transports for httpx and httpx2, which have the same interface but separate classes."""
 
 from __future__ import annotations
 

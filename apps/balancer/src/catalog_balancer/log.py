@@ -1,4 +1,4 @@
-"""The log of this package. It shares the logger of the registry, which programs configure."""
+"""Logging for this package, which shares the registry's logger."""
 
 import logging
 from functools import partial

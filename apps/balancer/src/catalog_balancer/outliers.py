@@ -1,15 +1,16 @@
-"""Outlier detection: the rules by which the load balancer ejects instances, without I/O or clock.
+"""Outlier detection: the sans-IO rules for ejecting failing instances.
 
-The terms are those of Envoy and of gRPC's proposal A50. Both compare success rates only among five
-or more instances with 100 requests each in 10 s, which one Python process seldom sends. So here an
-instance is compared with all others together, over the same time, by a test that suits few samples.
+The terminology follows Envoy and gRPC's proposal A50. Both compare success rates only among five or
+more instances with 100 requests each in 10 s, which one Python process seldom sends. Here an
+instance is instead compared with all others combined, over the same window, using a test suited to
+small samples.
 
-* An instance that gives no answer is ejected at once, as by Finagle's "fail fast", unless the
+* An instance that does not respond is ejected immediately, as in Finagle's "fail fast", unless the
   others fail so often that this is no surprise.
 * An instance that answers with errors is ejected if its error rate is significantly higher than
   that of the others. Such ejections never take more than half of the instances that answer.
-* When its time is over, an ejected instance gets one request, the probe, as in Finagle. A success
-  ends the ejection, and a failure doubles it. So does another ejection soon afterwards.
+* When its ejection expires, an instance gets one request, the probe, as in Finagle. A success ends
+  the ejection, and a failure doubles it. So does another ejection soon afterwards.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ class Failure(Enum):
     NO_ANSWER = auto()
     """The connection could not be made, broke or timed out; Envoy's "local origin" errors."""
     SERVER_ERROR = auto()
-    """The instance answered that it has failed, as with HTTP's status 5xx."""
+    """The instance reported a server error, such as HTTP 5xx."""
     CLIENT_ERROR = auto()
-    """The instance refused the request, as with status 4xx. That never ejects it."""
+    """The instance rejected the request, as with HTTP 4xx. This never causes an ejection."""
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""The rules of the load balancer, without I/O, clock or threads.
+"""The load balancer's sans-IO core.
 
 A request goes to an instance that passes four filters:
 
@@ -64,10 +64,10 @@ class BalancerConfig:
     policy: Literal["least_loaded", "round_robin"] = field(
         default="least_loaded", validator=in_(("least_loaded", "round_robin"))
     )
-    """Under both policies the instances take turns by their weights. With `least_loaded` a request
-    goes to a second, random instance if that has fewer requests in flight for its weight, or has
-    the same weight and is much faster (Mitzenmacher, "The power of two choices in randomized load
-    balancing", 2001). A request with a key uses consistent hashing instead."""
+    """How to choose an instance. Both policies start from weighted round robin. With `least_loaded`
+    a request goes to a second, random instance if that instance has fewer requests in flight for
+    its weight, or has the same weight and is much faster (Mitzenmacher, "The power of two choices
+    in randomized load balancing", 2001). A request with a key uses consistent hashing instead."""
     key_header: str = ""
     """The HTTP header whose value is the key for consistent hashing."""
     tags: tuple[str, ...] = field(default=(), converter=_strings)
@@ -75,23 +75,23 @@ class BalancerConfig:
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     """Only instances with all of these items in their metadata are used."""
     distance_margin: float = field(default=0.015, validator=ge(0))
-    """Instances whose round trip takes this much longer than the shortest one are a reserve. `inf`
-    ignores distances within a data centre."""
+    """Instances whose round-trip time exceeds the shortest by this margin are held in reserve.
+    `inf` ignores distances within a data centre."""
     other_datacenters: bool = True
-    """True to use the nearest other data centre when no instance is left in this one."""
+    """Fail over to the nearest other data centre when no local instance is left."""
     wait: float | None = field(default=None, validator=optional(ge(0)))
-    """The time for which a request waits while there is no instance. By default it is 5 s, or the
+    """How long a request waits for an instance to become available. By default it is 5 s, or the
     request's timeout if the last instance has just left, as it does during a reload."""
     ejection: float = field(default=1.0, validator=gt(0))
-    """The time until the first probe of an instance that has failed."""
+    """How long a failed instance is ejected before its first probe."""
     ejection_max: float = field(default=30.0, validator=gt(0))
-    """The longest time between two probes."""
+    """The maximum time between probes of an ejected instance."""
     attempts_max: int = field(default=3, validator=ge(1))
-    """The instances that one request may try."""
+    """The maximum number of instances that one request may try."""
     retry_ratio: float = field(default=0.2, validator=ge(0))
-    """The retries that each request adds to the retry budget."""
+    """The number of retries added to the retry budget per request."""
     retry_rate: float = field(default=10.0, validator=ge(0))
-    """The retries that each second adds to the retry budget."""
+    """The number of retries added to the retry budget per second."""
     retry_burst: float = field(default=200.0, validator=ge(0))
     """The size of the retry budget. It should exceed the requests in flight to one instance."""
 
@@ -104,21 +104,22 @@ class Endpoint:
     host: str
     port: int
     weight: int = field(default=1, kw_only=True, validator=[instance_of(int), ge(0)])
-    """Its share of the requests, relative to the others; 0: none."""
+    """The instance's relative share of requests. With 0 it receives none."""
     tags: tuple[str, ...] = field(default=(), kw_only=True, converter=_strings)
     meta: Mapping[str, str] = field(factory=dict, kw_only=True, hash=False)
     priority: int = field(default=0, kw_only=True)
-    """It is used only if none with a lower number is left; 0 is the local data centre."""
+    """The failover tier; 0 is the local data centre. A tier is used only if all lower tiers are
+    exhausted."""
     distance: float = field(default=0.0, kw_only=True)
     """The estimated round trip time in seconds."""
     problem: str = field(default="", kw_only=True)
-    """Why the registry says that it must not be used; empty if it is usable."""
+    """Why the registry considers the instance unusable, or empty if it is usable."""
     row: Any = field(default=None, kw_only=True, eq=False)
     """The registry's value: an `Instance`, or the row of a custom registry."""
 
     @property
     def address(self) -> str:
-        """`host:port`."""
+        """The instance's `host:port`."""
         return format_address((self.host, self.port))
 
 
@@ -131,7 +132,7 @@ class EndpointStatistics:
     failures: int
     in_flight: int
     latency: float | None
-    """The moving average in seconds; `None` before the first answer."""
+    """The moving average latency in seconds, or `None` before the first response."""
     ejected: bool
 
 
@@ -192,7 +193,7 @@ class _Rotation:
 
 
 class Pool:
-    """The instances of one service. Each method gets the time in seconds from a monotonic clock."""
+    """One service's instances, sans-IO. Methods take `now` in seconds from a monotonic clock."""
 
     def __init__(self, service: str, config: BalancerConfig, random: Random) -> None:
         self.service = service
@@ -214,7 +215,7 @@ class Pool:
         self._budget_at: float | None = None
 
     def update(self, endpoints: Iterable[Endpoint]) -> None:
-        """Replace the instances. The observations of those that remain are kept."""
+        """Replace the instances, keeping the statistics of any that remain."""
         known, self._states = self._states, {}
         for endpoint in endpoints:
             key = (endpoint.name, endpoint.host, endpoint.port)
@@ -232,7 +233,7 @@ class Pool:
     def start(self, *, now: float, key: str | bytes | None = None) -> Attempt | None:
         """Choose the instance for a new request; return `None` if there is none.
 
-        Requests with equal keys go to the same instance. When that one leaves, only its keys move.
+        Requests with equal keys go to the same instance. If it leaves, only its keys move.
         """
         if now >= self._rotation_until or self._outliers.changed:
             self._rebuild_rotation(now)
@@ -274,7 +275,7 @@ class Pool:
         failure: str | None = "",
         kind: Failure = Failure.NO_ANSWER,
     ) -> None:
-        """Record the end of an attempt, which includes the body of its response.
+        """Record that an attempt has finished, including reading the response body.
 
         Args:
             attempt: from `start` or `retry`.
@@ -307,7 +308,7 @@ class Pool:
         )
 
     def addresses(self) -> set[str]:
-        """Return the addresses of the instances that pass filter 1."""
+        """Return the addresses of usable instances with the required tags and metadata."""
         return {one.endpoint.address for one in self._usable}
 
     def explain(self) -> str:
@@ -325,7 +326,7 @@ class Pool:
         return "; ".join(reasons) if self._states else "it has no instance"
 
     def statistics(self) -> tuple[EndpointStatistics, ...]:
-        """Return the observations of all instances."""
+        """Return the statistics of every instance."""
         return tuple(
             EndpointStatistics(
                 one.endpoint,

@@ -1,4 +1,4 @@
-"""An adapter with which requests calls services: `session.mount("http://", Adapter(balancers))`."""
+"""A requests adapter for calling services: `session.mount("http://", Adapter(balancers))`."""
 
 from __future__ import annotations
 
@@ -104,14 +104,15 @@ class _Streamed(requests.Response):
 
 
 class Adapter(HTTPAdapter):
-    """Sends requests for `http://NAME/` to an instance of that service, and others as usual.
+    """Routes `http://NAME/` to an instance of that service, and passes other requests through.
 
-    Errors are those of requests; `ConnectionError` if there is no instance. The `timeout` of a
-    request applies to each attempt. Without one, a frozen instance blocks a request for ever.
+    Raises the usual requests errors, and `ConnectionError` if there is no instance. The `timeout`
+    of a request applies to each attempt. Without one, a frozen instance blocks a request
+    indefinitely.
 
     Args:
         balancers: the source of the instances.
-        settings: for `HTTPAdapter`, such as `pool_maxsize`, which applies to each instance.
+        settings: passed to `HTTPAdapter`, such as `pool_maxsize`, which applies to each instance.
 
     """
 

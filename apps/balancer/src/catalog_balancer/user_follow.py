@@ -1,4 +1,4 @@
-"""Runs the function `follow` of `Balancers` where the rest of the user's code runs."""
+"""Runs the `follow` callback of `Balancers` where the rest of the user's code runs."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Patroni's interface to a distributed configuration store (DCS), implemented on `Leases`.
 
-The keys and their values are those that Patroni keeps in etcd. All reads are linearizable. Requests
-for the cluster's state and for the leader lock raise `DCSError` without a majority, so that a
-primary demotes itself or enters failsafe mode. Other writes return False.
+The keys and their values match what Patroni keeps in etcd. All reads are linearizable. Requests for
+the cluster's state and for the leader lock raise `DCSError` on quorum loss, so that a primary
+demotes itself or enters failsafe mode. Other writes return False.
 """
 
 from __future__ import annotations

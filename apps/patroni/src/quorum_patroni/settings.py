@@ -1,4 +1,4 @@
-"""Reads the section `quorum` of Patroni's configuration file."""
+"""Reads the `quorum` section of Patroni's configuration file."""
 
 from __future__ import annotations
 

@@ -10,8 +10,8 @@
         with db:  # ends when a majority has stored the transaction
             db.execute("INSERT INTO orders VALUES (random(), datetime('now'))")
 
-Once this package is imported, that file name leads to the server on this machine.
-Other databases are not affected. The guide is `docs/sqlite.md`.
+Once this package is imported, opening that file name connects to the server on this machine. Other
+databases are not affected. The guide is `docs/sqlite.md`.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ _UNKNOWN_CODES = (OutcomeUnknown.code, OutcomeUnknown.code & 0xFF)
 
 
 def is_outcome_unknown(error: BaseException) -> bool:
-    """Return True if this error is that of a commit that may have happened, or may yet.
+    """Return whether this error means that a commit may have succeeded, or may still succeed.
 
-    After any other error of a commit, the transaction has changed nothing. The error may be that of
-    a library which wraps the one of `sqlite3`, as Django and SQLAlchemy do.
+    After any other commit error, the transaction has had no effect. This function also accepts
+    errors that wrap a `sqlite3` error, such as Django's and SQLAlchemy's.
     """
     cause: BaseException | None = error
     while cause is not None:

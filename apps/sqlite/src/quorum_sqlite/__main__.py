@@ -1,4 +1,4 @@
-"""`python -m quorum_sqlite` is the command `quorum-sqlite`."""
+"""`python -m quorum_sqlite` is the `quorum-sqlite` command."""
 
 from quorum_sqlite.cli import main
 

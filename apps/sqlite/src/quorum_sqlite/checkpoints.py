@@ -1,15 +1,15 @@
 """Makes the state durable, and copies frames into the database file in the background.
 
-The file `checkpoint` has the state, and names the database file and the files of frames that it
-lacks. These steps make a power cut harmless at any moment:
+The `checkpoint` file holds the state, and names the database file and the frame files not yet
+copied into it. These steps make a power failure harmless at any moment:
 
-1. The frames are synced, and then `checkpoint` is replaced atomically. Only this delays entries.
-2. A thread copies the oldest of these files into the database file, and syncs that. A torn page
-   does no harm, because a restart still reads its frame.
+1. The frames are fsynced, and then `checkpoint` is replaced atomically. Only this delays entries.
+2. A thread copies the oldest of these files into the database file and fsyncs it. A torn page does
+   no harm, because a restart still reads its frame.
 3. The thread replaces `checkpoint` by one without that file, and then removes the file.
 
-A file-level copy of a running server can combine files from different moments. So `checkpoint`
-ends with a `_Fingerprint` of the pages, which each start checks. Release 0.6 ignores it.
+A file-level copy of a running server can combine files from different moments, so `checkpoint` ends
+with a `_Fingerprint` of the pages, which is verified at start-up. Release 0.6 ignores it.
 """
 
 from __future__ import annotations

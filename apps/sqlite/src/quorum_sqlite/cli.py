@@ -1,4 +1,4 @@
-r"""Run the server of a replicated SQLite database, or a program that uses it, or move data.
+r"""Serve a replicated SQLite database, run a program against it, or import and export data.
 
     quorum-sqlite serve --data-dir data --database shop.db         one server, for development
     quorum-sqlite serve --data-dir data --database shop.db --secret-file site.key \
@@ -8,8 +8,9 @@ r"""Run the server of a replicated SQLite database, or a program that uses it, o
     quorum-sqlite import old.db shop.db
     quorum-sqlite export shop.db copy.db
 
-Members and backups are managed with the command `quorum`. The exit status is 0 on success or after
-a signal, 1 after an error, and 2 for invalid arguments. A program after -- gives its own status.
+Use the `quorum` command to manage members and backups. The exit status is 0 on success or after a
+signal, 1 after an error, and 2 for invalid arguments. With a program after --, it is that program's
+exit status.
 """
 
 from __future__ import annotations

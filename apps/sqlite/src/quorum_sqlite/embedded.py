@@ -1,4 +1,4 @@
-"""Runs the server as a part of the application: it starts and ends with it."""
+"""Runs the server alongside the application, starting and stopping with it."""
 
 from __future__ import annotations
 
@@ -40,20 +40,22 @@ def serve(
     http: str | None = None,
     database: str | Path | None = None,
 ) -> Iterator[None]:
-    """Run this machine's server for as long as the `with` block. Statements wait for a leader.
+    """Run this machine's server for the duration of a `with` block.
 
-    The server is a child process, which ends with the block or with this process. It is not
-    restarted: its death is logged at once, and raised at the end of the block. Its warnings go to
-    standard error. Only one process can call this for a directory. For several workers, run
-    `quorum-sqlite serve ... -- gunicorn site.wsgi` instead.
+    SQL statements wait until there is a leader. The server is a child process that stops when the
+    block or this process exits. If it dies, it is not restarted: the failure is logged immediately
+    and raised when the block exits. Its warnings go to standard error.
+
+    Only one process can serve a directory. For several workers, run `quorum-sqlite serve ... --
+    gunicorn site.wsgi` instead.
 
     Args:
         name, directory, members, listen, cluster, file: as for `quorum.serve`, with the same
-            variables. Settings of Raft and TLS come from `file`, or from variables.
+            environment variables. Raft and TLS settings come from `file` or the environment.
         join, secret, secret_file, insecure: also as for `quorum.serve`.
         http: `host:port` for `/health/live`, `/health/ready` and `/metrics`.
-        database: the file name that the application opens, outside of `directory`. Without it,
-            the application opens the directory.
+        database: the file name that the application opens, outside of `directory`. Without it, the
+            application opens the directory.
 
     Raises:
         ChildProcessError: the server could not start, or has failed during the block. A bundled

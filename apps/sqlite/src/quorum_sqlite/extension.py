@@ -1,6 +1,6 @@
-"""Loads the extension (`vfs.c`) into the SQLite library that the module `sqlite3` uses.
+"""Loads the extension (`vfs.c`) into the SQLite library that the `sqlite3` module uses.
 
-`startup/sqlite3.py` runs this file in other Pythons, so it needs only the standard library.
+`startup/sqlite3.py` runs this file in other interpreters, so it may use only the standard library.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Pages outside of the database file. A *frame* is one version of one page, as in SQLite's WAL.
 
-A page is written into a file of frames once, and stays there until a checkpoint copies it into the
+A page is written into a frame file once, and stays there until a checkpoint copies it into the
 database file. A transaction that outgrows memory has a file of its own. That file is adopted by the
 staged write, and then by the database, so only its index changes hands.
 """

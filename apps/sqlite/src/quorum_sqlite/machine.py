@@ -1,9 +1,9 @@
-"""The replicated state: the pages of one SQLite file, and the queue for the right to write.
+"""The replicated state: the pages of one SQLite file, and the queue of writers.
 
 This module runs no SQL. A write says "on state X, change these bytes, which gives state Y", and is
-applied only to X. So a write that is late, repeated or in conflict changes nothing, whoever leads.
-It is also applied only within the turn in which it was made. So the parts of two large writes never
-mix, and a server that has lost its turn knows that its write has failed.
+applied only to X. A late, duplicate or conflicting write therefore changes nothing, whichever
+server leads. A write is also applied only within the turn in which it was made, so the parts of two
+large writes never interleave, and a server that has lost its turn knows that its write has failed.
 """
 
 from __future__ import annotations

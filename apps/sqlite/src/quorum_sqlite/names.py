@@ -1,9 +1,10 @@
 """The name under which an application opens the database. `names.h` is the extension's side.
 
-The file of that name is a *marker*: a short text, which plain SQLite refuses. The server puts a
-*pointer* beside it, with two lines: the full name, and the server's directory. So a copy of either
-file leads nowhere, and the name stays replicated if the marker is overwritten or deleted. A new
-disk has neither file, and there only the application's own `declare` protects the name.
+The file of that name is a *marker*: a short text file that plain SQLite refuses to open. The server
+puts a *pointer* beside it, with two lines: the full name, and the server's directory. A copy of
+either file therefore leads nowhere, and the name stays replicated if the marker is overwritten or
+deleted. A new disk has neither file, and there only the application's own `declare` protects the
+name.
 """
 
 from __future__ import annotations
@@ -30,14 +31,15 @@ MARKER: Final = MARKER_START + (
 
 
 def declare(database: str | Path) -> str:
-    """Make sure that this file name is replicated, and return it as an absolute path.
+    """Declare that a file name refers to a replicated database, and return its absolute path.
 
     From now on this process never opens the name as a local database, even if it starts before its
     server on a new disk. Statements wait for the server whose `--database` is this name. The file
-    is created if it is missing, so that the application does not take its database for a new one.
+    is created if it is missing, so that the application does not mistake its database for a new
+    one.
 
     Raises:
-        FileExistsError: the name is that of a file with other content, which is left as it is.
+        FileExistsError: a file with other content has this name. It is left untouched.
         PermissionError: this user may not read the file, or the `-quorum` file beside it.
         OSError: the file cannot be created.
 

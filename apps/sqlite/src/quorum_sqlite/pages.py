@@ -1,4 +1,4 @@
-"""The pages of the database at one server: in its files, and as readers see them."""
+"""One server's database pages, both on disk and as readers see them."""
 
 from __future__ import annotations
 

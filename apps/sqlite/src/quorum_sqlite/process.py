@@ -1,11 +1,12 @@
 """The child process of `quorum_sqlite.serve`.
 
-The server can never run in a thread of the application, where it would need the GIL. Python holds
-that while it waits for a connection that another thread is using, which waits for the server.
+The server cannot run in an application thread, because it could deadlock on the GIL. Python holds
+the GIL while waiting for a connection that another thread is using, and that thread may be waiting
+for the server.
 
 Standard input is a socket. The parent sends the settings as a line of JSON, and shuts its side down
-to stop the server. The child sends an empty line when it runs. At its end it sends another one, or
-the text of its error.
+to stop the server. The child sends an empty line once it is running. On exit it sends another empty
+line or an error message.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The protocol between the SQLite extension (`vfs.c`) and the server of its machine.
+"""The protocol between the SQLite extension (`vfs.c`) and the local server.
 
 An SQLite connection sends its requests to the Unix socket in the server's directory. A request is
 a `REQUEST`, and only `WRITE` is followed by a page. A reply is a `REPLY`, followed by the reason

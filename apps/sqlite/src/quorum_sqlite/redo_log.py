@@ -1,12 +1,13 @@
-"""Lets a restarted server show what it has shown before, although it reaches no majority.
+"""Lets a restarted server serve the commits that it had already exposed, even without a quorum.
 
-Raft's log has the entries after the last checkpoint, but only a leader can say which of them are
-committed. So the server also appends each run of entries that it applies to a redo log, which each
-checkpoint empties. That file is not synced, because no commit depends on it. It survives a crash of
-the process, but a power cut may take its end. The file `complete` tells these cases apart.
+Raft's log contains the entries after the last checkpoint, but only a leader can say which of them
+are committed. The server therefore also appends each batch of entries that it applies to a redo
+log, which each checkpoint empties. That file is not fsynced, because no commit depends on it. It
+survives a process crash, but a power failure may truncate it. The file `complete` tells these cases
+apart.
 
-The parts of a large write are left out, so that they are not written once more. They show nothing
-yet, and the machine takes a checkpoint before it shows the next commit.
+The parts of a large write are omitted to avoid writing them again. They are not yet visible, and
+the state machine takes a checkpoint before it exposes the next commit.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Refuses commits before they fill the disks, so that the servers go on serving reads.
+"""Rejects commits before they fill the disks, so that the servers can keep serving reads.
 
-A commit cannot be refused once it is in the log. So the writer's server checks first that it has
-room, and that a majority has. The others report their room in the log, whenever it has changed
-much. A minority without room delays nobody: it falls behind, and catches up when it has room.
+A commit cannot be rejected once it is in the log, so the writer's server first checks that it and a
+majority have enough disk space. Servers report their free space through the log whenever it changes
+significantly. A minority with full disks delays nobody: it falls behind and catches up once space
+is freed.
 """
 
 from __future__ import annotations

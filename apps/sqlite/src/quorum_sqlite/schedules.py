@@ -1,7 +1,7 @@
 """Keeps a `Schedules` beside the pages, so that jobs and locks need no second cluster.
 
-Clients of `quorum.connect` call it as any replicated object. It shares the log with the pages, and
-is saved in the header of their checkpoints and snapshots.
+Clients of `quorum.connect` call it like any replicated object. It shares the log with the pages,
+and is saved in the header of their checkpoints and snapshots.
 """
 
 from __future__ import annotations

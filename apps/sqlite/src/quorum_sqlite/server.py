@@ -1,6 +1,7 @@
 """The server's process: Raft in trio, and a thread for each SQLite connection.
 
-Threads read and write the pages, so that a slow disk or a large transaction delays no heartbeat.
+Threads read and write the pages, so that a slow disk or a large transaction never delays a
+heartbeat.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Answers the requests of one SQLite connection, in a thread of its own."""
+"""Serves one SQLite connection's requests in a dedicated thread."""
 
 from __future__ import annotations
 

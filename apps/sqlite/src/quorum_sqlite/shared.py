@@ -1,15 +1,16 @@
-"""Lets connections read the database without a request. `shared.h` has the layout, and their side.
+"""Lets connections read without asking the server. See `shared.h` for the layout and reader.
 
 The *shared file* is an index of the recent frames (see `frames.py`), which connections map into
-memory. A state is known by its last frame. A page without a frame is read from the database file.
-The index also has the end of the server's read lease, until which a transaction may begin on the
-newest state without asking. The file is never synced or recovered, and the server never reads it.
+memory. A state is identified by its last frame. A page without a frame is read from the database
+file. The index also holds the expiry of the server's read lease, until which a transaction may
+begin on the newest state without asking. The file is never synced or recovered, and the server
+never reads it.
 
 The server *seals* the file when it closes the recent frames, for a large commit or a checkpoint.
-The first request after that checkpoint creates a new one. A transaction that meets a seal or any
-damage, or begins to write, continues through the server, on the same state. Until then it *pins*
-the file with a shared `flock`. That only tells the server to keep the old pages, so a reader delays
-no writer.
+The first request after that checkpoint creates a new one. A transaction that encounters a seal or
+any damage, or begins to write, continues through the server, on the same state. Until then it
+*pins* the file with a shared `flock`. That only tells the server to keep the old pages, so readers
+never block writers.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Snapshots and digests. Both are read from a view while commits go on, so they need no copy.
+"""Snapshots and digests. Both are read from a view while commits continue, so they need no copy.
 
-A snapshot has a header with the state, the pages of a staged write, and all pages of the database.
+A snapshot contains a header with the state, the pages of a staged write, and all pages of the
+database.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""The write transactions of one server: whose turn it is, and the way of their pages into the log.
+"""One server's write path: taking turns, and getting a transaction's pages into the log.
 
 Any server runs its own transactions. A writer waits until its server is first in the replicated
-queue, and until the previous commit has ended. So it never sees a row that may still be lost.
+queue, and until the previous commit has finished, so it never sees a row that may still be lost.
 
-A transaction keeps its turn for as long as it likes. While others wait, its server sends signs of
-life. The waiting servers measure its silence in probes, which are entries of their own. So time in
-which the cluster commits nothing, as in an election, does not count.
+A transaction keeps its turn for as long as it likes. While others wait, its server sends
+keepalives. The waiting servers measure its silence in probes, which are their own log entries. Time
+in which the cluster commits nothing, as in an election, therefore does not count.
 """
 
 from __future__ import annotations

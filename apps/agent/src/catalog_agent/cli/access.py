@@ -54,13 +54,14 @@ Lifetime: TypeAlias = Annotated[float, duration(366 * 86400.0)]
 @Parameter(name="*")
 @attrs.frozen(kw_only=True)
 class Grants:
-    """The flags that give policies and identities to a token or a role.
+    """The flags that attach policies and identities to a token or a role.
 
     Args:
-        policy: A policy; it may be repeated.
-        service: A service identity: register this service, read all services and nodes.
+        policy: A policy to attach. May be repeated.
+        service: A service identity, which may register this service and read all services and
+            nodes.
         node: A node identity, for the agent with this name.
-        description: A text for people.
+        description: A human-readable description.
 
     """
 
@@ -84,7 +85,7 @@ NO_GRANTS: Final = Grants()
 
 @acl.command
 async def bootstrap(*, output: Path | None = None, via: Local = LOCAL) -> None:
-    """Create the first token, which may do everything.
+    """Create the initial management token.
 
     Args:
         output: Write the secret to this new, private file.
@@ -136,8 +137,8 @@ async def create(
     """Create a token and print its secret.
 
     Args:
-        role: A role; it may be repeated.
-        ttl: The time after which the token expires.
+        role: A role to attach. May be repeated.
+        ttl: How long until the token expires.
         output: Write the secret to this new, private file.
 
     """
@@ -165,7 +166,7 @@ async def update(
 
     Args:
         accessor: The token's accessor ID, or 'anonymous'.
-        role: A role; it may be repeated.
+        role: A role to attach. May be repeated.
 
     """
     accessor = ANONYMOUS.accessor if accessor == "anonymous" else accessor
@@ -208,11 +209,11 @@ async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
 async def set_policy(
     name: Name, file: Path, /, *, description: str = "", via: Local = LOCAL
 ) -> None:
-    """Create a policy, or replace its rules; a restriction to data centres stays.
+    """Create a policy, or replace its rules while keeping any data centre restriction.
 
     Args:
         file: The policy's rules, in HCL or JSON.
-        description: A text for people. Default: the present one.
+        description: A human-readable description. Default: unchanged.
 
     """
     text = await trio.Path(file).read_text(encoding="utf-8")
@@ -225,7 +226,7 @@ async def set_policy(
 
 @acl.command
 async def delete_policy(name: Name, /, *, via: Local = LOCAL) -> None:
-    """Delete a policy; its tokens stay, without it."""
+    """Delete a policy. Tokens that use it are kept, but lose the policy."""
     async with via.connect() as client:
         known = (await client.read(Tokens.policies, name)).value
         await client.do(Tokens.delete_policy, known[0].id if known else name)
@@ -256,7 +257,7 @@ async def set_role(name: Name, /, *, grants: Grants = NO_GRANTS, via: Local = LO
 
 @acl.command
 async def delete_role(name: Name, /, *, via: Local = LOCAL) -> None:
-    """Delete a role; its tokens stay, without it."""
+    """Delete a role. Tokens that use it are kept, but lose the role."""
     async with via.connect() as client:
         known = (await client.read(Tokens.roles, name)).value
         await client.do(Tokens.delete_role, known[0].id if known else name)
@@ -275,8 +276,9 @@ async def mode(
 
     Args:
         default_policy: The decision when no rule matches.
-        primary: The data centre that manages the tokens. This one's own name promotes it. If the
-            new primary shares no token with this one, copying waits for `accept-primary`.
+        primary: The data centre that manages the tokens. Name the local data centre to promote it.
+            If the new primary shares no token with this data centre, replication waits for
+            `accept-primary`.
 
     """
     changes: dict[str, Any] = {}
@@ -296,7 +298,7 @@ async def mode(
 
 @acl.command
 async def accept_primary(*, via: Local = LOCAL) -> None:
-    """Copy the tokens of a rebuilt primary data centre, and delete those that it lacks."""
+    """Replicate tokens from a rebuilt primary data centre, deleting any that it lacks."""
     async with via.connect() as client:
         await client.do(Tokens.accept_primary)
 
@@ -309,10 +311,10 @@ async def agent_token(
     *,
     via: Local = LOCAL,
 ) -> None:
-    """Give the agent a token for its own work.
+    """Set the token that the agent uses for its own requests.
 
     Args:
-        secret: '-' reads it from standard input; '' removes it.
+        secret: The token's secret. Use '-' to read it from standard input, or '' to clear it.
 
     """
     if secret == "-":  # noqa: S105
@@ -333,7 +335,7 @@ async def explain(
     accessor: Name = "",
     via: Local = LOCAL,
 ) -> None:
-    """Show the rules of a token, or which of them allows or denies an access.
+    """Show a token's rules, or which rule allows or denies a given access.
 
     Args:
         resource: For example key, service or node.

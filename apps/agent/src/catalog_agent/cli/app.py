@@ -1,4 +1,4 @@
-"""The list of all commands, and how one of them is parsed and run."""
+"""The command table, and command-line parsing and dispatch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`catalog snapshot save | restore | inspect`. A snapshot is a backup file of `quorum`."""
+"""`catalog snapshot save | restore | inspect`. A snapshot is a `quorum` backup file."""
 
 from __future__ import annotations
 

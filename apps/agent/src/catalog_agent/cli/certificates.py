@@ -1,4 +1,4 @@
-"""The files of `catalog tls create`: an authority, and certificates for agents and users."""
+"""The files that `catalog tls create` writes: a CA, and agent and user certificates."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ class Settings:
     service_tokens: Mapping[str, str] = field(factory=dict, kw_only=True, repr=False, hash=False)
     """The `token` of each `[[service]]` that has one, by service ID."""
     log_level: str = field(default="info")
-    """`debug`, `info`, `warning` or `error`."""
+    """The minimum level to log: `debug`, `info`, `warning` or `error`."""
     log_json: bool = False
     """Log one JSON object per line instead of text."""
     http: str | None = None
@@ -83,8 +83,8 @@ class Settings:
     dns: str | None = None
     """`host:port` for DNS (UDP and TCP), usually `127.0.0.1:8600`."""
     leave_on_terminate: bool | None = field(default=None, kw_only=True)
-    """True if the agent leaves the cluster at SIGTERM and SIGINT. `None`: clients leave; servers
-    transfer leadership, stop, and stay voters, so that they can come back."""
+    """Leave the cluster on SIGTERM or SIGINT. If unset, clients leave, while servers transfer
+    leadership and stop, remaining voters so that they can return."""
     dns_settings: DnsSettings = field(factory=DnsSettings)
     http_settings: HttpSettings = field(factory=HttpSettings)
 

@@ -1,7 +1,7 @@
-"""The flags with which a command finds its agent, and the connection to it.
+"""Connecting to an agent, and the flags that locate it.
 
-Flags come first, then environment variables, then the agent's own configuration file. Only four
-settings of that file are read: checking all of them would slow down every command.
+Flags override environment variables, which override the agent's configuration file. Only four
+settings are read from that file, because validating all of them would slow down every command.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ class Local:
     """The flags of a command that concerns one agent.
 
     Args:
-        agent: The agent's address, or several with commas. Default: $CATALOG_AGENT, else that in
-            its configuration file, else 127.0.0.1:8300.
-        config: Take the address and the TLS files from this configuration file of an agent.
-            Default: $CATALOG_CONFIG, else the one in /etc/catalog.
-        secret_file: The file from `quorum secret`. Default: that of the configuration file, else
+        agent: The agent's address, or a comma-separated list. Default: $CATALOG_AGENT, then the
+            address in the configuration file, then 127.0.0.1:8300.
+        config: Read the address and TLS files from this agent configuration file. Default:
+            $CATALOG_CONFIG, then the file in /etc/catalog.
+        secret_file: The file from `quorum secret`. Default: the configuration file's setting, then
             $QUORUM_SECRET_FILE, or the secret itself in $QUORUM_SECRET.
-        tls_ca: The TLS authority, as PEM. Default: $CATALOG_TLS_CA.
+        tls_ca: The TLS CA certificate, as PEM. Default: $CATALOG_TLS_CA.
         tls_cert: The TLS certificate, as PEM. Default: $CATALOG_TLS_CERT.
         tls_key: The TLS private key, as PEM. Default: $CATALOG_TLS_KEY.
-        token_file: Read the access token from this file. Default: $CATALOG_TOKEN_FILE, or the
-            token itself in $CATALOG_TOKEN.
+        token_file: Read the access token from this file. Default: $CATALOG_TOKEN_FILE, or the token
+            itself in $CATALOG_TOKEN.
         json: Print JSON, for scripts.
 
     """
@@ -159,7 +159,7 @@ class Anywhere(Local):
     """The flags of a command that any data centre can answer.
 
     Args:
-        dc: The data centre to ask. Default: the agent's.
+        dc: The data centre to query. Default: the agent's.
 
     """
 

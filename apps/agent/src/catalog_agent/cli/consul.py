@@ -1,6 +1,6 @@
 """Reads a running Consul through its HTTP API, as items for `catalog import-consul`.
 
-An agent of release 0.5 has the same API, and is read in the same way.
+A 0.5 agent has the same API, and is read in the same way.
 """
 
 from __future__ import annotations

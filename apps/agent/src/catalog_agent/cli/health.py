@@ -27,12 +27,12 @@ async def health(
     stale: Stale = False,
     via: Anywhere = ANYWHERE,
 ) -> None:
-    """Show the health of the servers; the status is 0 if it is safe to stop one of them.
+    """Show server health, and exit with 0 if it is safe to stop one server.
 
     Args:
-        tolerance: The number of voters that must be able to fail without stopping writes.
-            Default: as many as when all servers vote.
-        wait: Try for this long until the status is 0, also while the agent starts.
+        tolerance: The required failure tolerance: how many voters can fail without stopping writes.
+            Default: the tolerance when all servers vote.
+        wait: Retry for up to this long until the check passes, even while the agent is starting.
 
     """
     deadline, last = trio.current_time() + wait, ""

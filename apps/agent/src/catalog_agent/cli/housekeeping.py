@@ -21,7 +21,7 @@ async def force_leave(node: str, /, *, wan: bool = False, via: Local = LOCAL) ->
     """Remove a failed agent from the cluster.
 
     Args:
-        wan: Remove a server of any data centre; NODE is then node.datacenter.
+        wan: Remove a server in any data centre; NODE is then node.datacenter.
 
     """
     async with via.connect() as client:
@@ -33,7 +33,7 @@ async def join(addresses: Seeds, /, *, wan: bool = False, via: Local = LOCAL) ->
     """Make the agent join other agents.
 
     Args:
-        wan: Join servers of other data centres, at their --bind-wan.
+        wan: Join servers in other data centres at their --bind-wan addresses.
 
     """
     async with via.connect(one_agent=True) as client:
@@ -42,7 +42,7 @@ async def join(addresses: Seeds, /, *, wan: bool = False, via: Local = LOCAL) ->
 
 
 async def metrics(*, via: Local = LOCAL) -> None:
-    """Print the agent's metrics in Prometheus' format."""
+    """Print the agent's metrics in Prometheus format."""
     async with via.connect() as client:
         sys.stdout.write(await client.call(AgentControl.metrics))
 

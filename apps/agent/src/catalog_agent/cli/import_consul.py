@@ -1,8 +1,8 @@
 """`catalog import-consul`: copies the data of a running Consul into this registry.
 
-Each item is compared with the registry, written if it differs, and then read again. So an import
-can be repeated, and continues where an earlier one stopped. At the end it names what only the
-registry has, because Consul may have lost that since an earlier import.
+Each item is compared with the registry, written if it differs, and read back. The import is
+therefore idempotent and resumes where an earlier run stopped. Finally it lists the items that exist
+only in the registry, which may have been deleted from Consul since an earlier import.
 """
 
 from __future__ import annotations
@@ -45,19 +45,19 @@ async def import_consul(
 ) -> int:
     """Copy keys, external services, prepared queries, policies, roles and tokens from Consul.
 
-    It also copies them from an agent of release 0.5; see docs/production.md.
+    The source can also be a 0.5 agent; see docs/production.md.
 
-    It changes nothing in Consul, and can be repeated. It deletes nothing here, but lists what
-    Consul does not have, and then exits with status 7.
+    The import never modifies Consul and is safe to rerun. It deletes nothing from this registry. If
+    the registry has items that Consul lacks, it lists them and exits with status 7.
 
     Args:
         source: Consul's HTTP API: HOST:PORT, or https://HOST:PORT.
         dry_run: Only report what would be copied.
-        consul_token_file: Read Consul's management token from this file. Default: the token
-            itself in $CONSUL_HTTP_TOKEN.
-        consul_ca: The authority of Consul's certificate, as PEM.
+        consul_token_file: Read Consul's management token from this file. Default: the token itself
+            in $CONSUL_HTTP_TOKEN.
+        consul_ca: The CA certificate for verifying Consul, as PEM.
         consul_cert: A client certificate for Consul, as PEM.
-        consul_key: Its private key, as PEM.
+        consul_key: The private key for --consul-cert, as PEM.
 
     """
     opening = open_consul(source, consul_token_file, consul_ca, consul_cert, consul_key)

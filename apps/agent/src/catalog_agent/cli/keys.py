@@ -45,7 +45,7 @@ async def get(
 
     Args:
         recurse: Print all keys that begin with KEY, with their values.
-        detailed: Print flags, indexes and holder.
+        detailed: Print flags, indexes and the lock holder.
         base64: Print values as base64.
 
     """
@@ -75,7 +75,7 @@ async def list_keys(
     """List the keys that begin with a prefix.
 
     Args:
-        separator: List keys only up to this text, such as /.
+        separator: List keys only up to this separator, such as /.
 
     """
     options = catalog.ReadOptions(consistency(stale=stale))
@@ -100,10 +100,10 @@ async def put(
     """Write a key.
 
     Args:
-        value: '@FILE' reads it from a file, '-' from standard input.
-        base64: The value is base64.
+        value: The value. Use '@FILE' to read it from a file, or '-' for standard input.
+        base64: Decode the value from base64.
         flags: A number that is stored with the value.
-        cas: Write only if the key was last changed at this index; 0: only if it does not exist.
+        cas: Write only if the key was last modified at this index, or with 0, if it does not exist.
         acquire: Write with this session, and lock the key.
         release: Write with this session, and unlock the key.
 
@@ -129,7 +129,7 @@ async def delete(
 
     Args:
         recurse: Delete all keys that begin with KEY.
-        cas: Delete only if the key was last changed at this index.
+        cas: Delete only if the key was last modified at this index.
 
     """
     at_most_one(cas=cas, recurse=recurse)
@@ -157,7 +157,7 @@ async def import_keys(file: Input, /, *, via: Anywhere = ANYWHERE) -> None:
     """Import keys from `catalog kv export` or `consul kv export`.
 
     Args:
-        file: '-' reads standard input.
+        file: The file to import, or '-' for standard input.
 
     """
     entries, written = _entries(file), 0

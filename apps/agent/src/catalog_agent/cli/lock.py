@@ -1,8 +1,8 @@
 """`catalog lock KEY PROGRAM`: a program that runs only while this command holds a lock.
 
-The program is the leader of a session of its own, so that it can be ended with all that it has
-started. (A mere process group would be stopped when it reads from the terminal.) It is ended when
-the lock is lost, and when this command receives a signal; the lock is released only after that.
+The program runs in its own process session, so that it can be terminated along with its children.
+(A mere process group would be suspended when it read from the terminal.) It is terminated if the
+lock is lost or this command receives a signal, and only then is the lock released.
 """
 
 from __future__ import annotations
@@ -61,24 +61,25 @@ async def lock(
 ) -> int:
     """Run a program while holding a lock.
 
-    Write flags before KEY. The program runs without a shell, with CATALOG_LOCK_KEY,
+    Put flags before KEY. The program runs without a shell, with CATALOG_LOCK_KEY,
     CATALOG_LOCK_SESSION and CATALOG_LOCK_TOKEN in its environment. The token is a fencing token: it
-    grows with each holder, so the protected resource can refuse an earlier holder.
+    increases with each holder, so the protected resource can reject an earlier holder.
 
-    The lock is released when the program exits. If the lock is lost, or at SIGINT, SIGTERM,
-    SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2, the program and its children get SIGTERM, and SIGKILL five
-    seconds later. Ctrl-Z is refused.
+    The lock is released when the program exits. If the lock is lost, or on SIGINT, SIGTERM,
+    SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2, the program and its children receive SIGTERM, then SIGKILL
+    five seconds later. Ctrl-Z is refused.
 
-    The exit status is the program's (128 + N after signal N), or 5: the lock was not free in time,
-    6: the lock was lost, 126: the program cannot be started, 127: it was not found.
+    The exit status is the program's own (128 + N after signal N), or 5 if waiting for the lock
+    timed out, 6 if the lock was lost, 126 if the program could not start, or 127 if it was not
+    found.
 
     For example: catalog lock --slots 3 crawlers ./crawl.sh
 
     Args:
-        program: The program with its arguments.
-        slots: Allow this many holders at a time.
-        timeout: How long to wait for the lock; 0: only if it is free now. Default: for ever.
-        ttl: The lock is lost after this time without contact.
+        program: The program and its arguments.
+        slots: The maximum number of concurrent holders.
+        timeout: How long to wait for the lock; 0 tries once. Default: no limit.
+        ttl: How long the lock survives without contact with the cluster.
         value: The key's value. Default: host and process.
         pass_stdin: Pass standard input to the program.
 

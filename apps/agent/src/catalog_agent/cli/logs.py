@@ -1,4 +1,4 @@
-"""The log of `catalog agent` on standard error, as text or as JSON lines."""
+"""Logging for `catalog agent`, as text or JSON lines on standard error."""
 
 from __future__ import annotations
 

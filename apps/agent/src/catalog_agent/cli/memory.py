@@ -1,9 +1,8 @@
 """Returning free memory to the operating system.
 
-Making, sending or restoring a snapshot needs memory in pieces of about 100 kB for a short time.
-The C library keeps the freed pieces for later: up to 50 MB in a registry of 100,000 instances. A
-program that only runs an agent returns them regularly. An agent inside another program leaves this
-to that program.
+Taking, sending or restoring a snapshot briefly allocates many blocks of about 100 kB. The C
+allocator retains them once freed: up to 50 MB for a registry of 100,000 instances. A standalone
+agent releases this memory periodically. An embedded agent leaves that to its host program.
 """
 
 from __future__ import annotations

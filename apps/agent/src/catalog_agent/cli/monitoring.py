@@ -1,4 +1,4 @@
-"""`catalog history` and `catalog top`: the data of the web page in a terminal."""
+"""`catalog history` and `catalog top`: the web page's data in a terminal."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ async def history(
     """List recent changes with time, cause and origin.
 
     Args:
-        search: List only events with this text.
+        search: List only events that contain this text.
         kind: List only events of this kind.
-        service: List only events of this service.
-        node: List only events of this node.
-        limit: The number of the latest events to list.
-        at: List the instances at this time instead, such as 2026-03-01T14:02:10.
+        service: List only events for this service.
+        node: List only events for this node.
+        limit: The number of recent events to list.
+        at: List the instances as of this time instead, such as 2026-03-01T14:02:10.
 
     """
     if at and (search or kind or node):
@@ -75,12 +75,12 @@ async def history(
 
 
 async def top(*, once: bool = False, via: Anywhere = ANYWHERE) -> None:
-    """Show the cluster, its services and its history, live.
+    """Show a live view of the cluster, its services and its history.
 
-    For a registry with only your own tables it shows the members and the tables.
+    For a registry with only custom tables, the view shows the members and the tables.
 
     Args:
-        once: Print it once, which is the default without a terminal.
+        once: Print once and exit. This is the default without a terminal.
 
     """
     async with via.connect(AgentRegistry, filtered=True) as client:

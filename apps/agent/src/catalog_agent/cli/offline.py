@@ -47,16 +47,16 @@ def demo(
     restarts them. Then it partitions the WAN. It checks that each data centre kept serving writes
     and reads, and could read the others' writes afterwards.
 
-    The exit status is 1 if a check fails. The demo leaves no process and no file behind.
+    The exit status is 1 if a check fails. The demo leaves no processes or files behind.
 
     Args:
-        seconds: The time of undisturbed load before the first kill; the rest takes about 20 s.
+        seconds: How long to run under load before the first kill. The rest takes about 20 s.
         servers: The number of servers in each data centre.
-        datacenters: The number of data centres; with several, the WAN fails.
-        partition: Instead split a cluster without servers, use both sides, and heal it.
+        datacenters: The number of data centres; with several, the demo partitions the WAN.
+        partition: Partition a serverless cluster instead, use both sides, then heal it.
         stay: Keep the cluster and its web page running until Ctrl-C.
         keep: Keep data directories and logs in this new directory.
-        json: Print nothing but one summary object at the end.
+        json: Print only a JSON summary at the end.
 
     """
     at_most_one(partition=partition, datacenters=datacenters > 1)
@@ -89,14 +89,15 @@ def create(
     s1.pem, s1.key and so on. The role `client` is for a client agent, and `user` for an application
     or a person.
 
-    To renew a certificate, repeat its command. An existing key is kept; delete it to get a new one.
+    To renew a certificate, run the same command again. An existing key is kept; delete it to get a
+    new one.
 
     Args:
         names: The names of agents or users.
-        directory: The directory of all files.
+        directory: The directory for certificates and keys.
         datacenter: The data centre in which the certificates are valid.
-        days: The validity. Default: 365, and 3650 for an authority.
-        host: A host name or IP address for HTTPS clients, besides localhost; it may be repeated.
+        days: The validity period. Default: 365, or 3650 for a CA.
+        host: A host name or IP address for HTTPS clients, besides localhost. May be repeated.
 
     """
     if (role == "ca") == bool(names):
@@ -146,7 +147,7 @@ def validate(file: Path, /) -> None:
 
 
 def completion(shell: Literal["bash", "zsh", "fish", "powershell"], /) -> None:
-    """Print a script that completes this command in a shell.
+    """Print a shell completion script.
 
     For example: catalog completion bash > ~/.local/share/bash-completion/completions/catalog
     """

@@ -31,7 +31,7 @@ operator.command(health)
 
 @operator.command
 async def peers(*, stale: Stale = False, via: Anywhere = ANYWHERE) -> None:
-    """List the servers in Raft's configuration."""
+    """List the servers in the Raft configuration."""
     async with via.connect() as client:
         report = await client.call(Operator.peers, stale=stale)
     rows = [
@@ -68,7 +68,7 @@ async def autopilot(*changes: str, via: Anywhere = ANYWHERE) -> None:
     """Show or change the rules for promoting and removing servers.
 
     Args:
-        changes: Settings of [autopilot], such as stable_seconds=30.
+        changes: New [autopilot] settings, such as stable_seconds=30.
 
     """
     async with via.connect() as client:
@@ -97,9 +97,9 @@ async def fire(
     """Send an event to all agents that match the patterns.
 
     Args:
-        node: A regular expression for the names of nodes.
-        service: A regular expression for the names of their services.
-        tag: A regular expression for the tags of these services.
+        node: A regular expression that matches node names.
+        service: A regular expression that matches service names.
+        tag: A regular expression that matches those services' tags.
 
     """
     async with via.connect() as client:
@@ -121,7 +121,7 @@ async def list_events(name: str = "", /, *, via: Anywhere = ANYWHERE) -> None:
 
 @keyring.command(name="list")
 async def list_keys(*, wan: OfWan = False, via: Anywhere = ANYWHERE) -> None:
-    """Show the keys' fingerprints, and how many agents have each."""
+    """Show each key's fingerprint and how many agents hold it."""
     await _change_keyring(via, KeyAction.LIST, wan=wan)
 
 
@@ -135,7 +135,7 @@ async def install(key: Key, /, *, wan: OfWan = False, via: Anywhere = ANYWHERE) 
 async def use(
     key: Key, /, *, wan: OfWan = False, force: Force = False, via: Anywhere = ANYWHERE
 ) -> None:
-    """Make KEY the primary key, with which all agents encrypt."""
+    """Make KEY the primary key, which all agents use for encryption."""
     await _change_keyring(via, KeyAction.USE, _decoded(key), wan=wan, force=force)
 
 

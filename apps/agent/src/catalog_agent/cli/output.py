@@ -1,6 +1,6 @@
 """The command's output: aligned tables for people, JSON for scripts.
 
-Tables have colours if the output is a terminal (see `NO_COLOR` and `TERM`).
+Tables are coloured if the output is a terminal (see `NO_COLOR` and `TERM`).
 """
 
 from __future__ import annotations

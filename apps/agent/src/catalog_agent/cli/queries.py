@@ -39,7 +39,7 @@ async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
 
 
 async def datacenters(*, via: Local = LOCAL) -> None:
-    """List the data centres, and how far away they are."""
+    """List the data centres with their round-trip times."""
     async with via.connect() as client:
         known = await client.call(Wan.datacenters)
     values, rows = [], []
@@ -55,7 +55,7 @@ async def datacenters(*, via: Local = LOCAL) -> None:
 
 
 async def nodes(*, via: Anywhere = ANYWHERE) -> None:
-    """List the nodes of the catalog, with their health and services."""
+    """List the catalog's nodes with their health and services."""
     async with via.connect(filtered=True) as client:
         found = await client.nodes()
     rows = [
@@ -84,8 +84,8 @@ async def lookup(
     """List the healthy instances of a service.
 
     Args:
-        all: List the unhealthy ones too.
-        tag: List only those with this tag.
+        all: Include unhealthy instances.
+        tag: List only instances with this tag.
 
     """
     async with via.connect(filtered=True) as client:
@@ -107,7 +107,7 @@ async def lookup(
 
 
 async def info(*, via: Anywhere = ANYWHERE) -> None:
-    """Show the agent: role, term, leader, indexes, peers."""
+    """Show the agent's role, term, leader, indexes and peers."""
     async with via.connect() as client:
         found = await client.info()
     width, lines = max(map(len, found)), []
@@ -127,11 +127,11 @@ async def info(*, via: Anywhere = ANYWHERE) -> None:
 async def rtt(
     node: str, other: str = "", /, *, wan: bool = False, via: Anywhere = ANYWHERE
 ) -> None:
-    """Estimate the round trip time between two nodes.
+    """Estimate the round-trip time between two nodes.
 
     Args:
-        other: Default: the agent's node.
-        wan: Between servers of any data centre, named as NODE.DATACENTER.
+        other: The second node. Default: the agent's node.
+        wan: Estimate between servers in any data centres, named as NODE.DATACENTER.
 
     """
     async with via.connect(filtered=True) as client:

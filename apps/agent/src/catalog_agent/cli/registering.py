@@ -47,22 +47,23 @@ async def register(
     interval: Seconds = 10.0,
     via: Local = LOCAL,
 ) -> None:
-    """Register a service with the agent, which checks it and keeps it over restarts.
+    """Register a service with the agent, which checks it and keeps it across restarts.
 
     For example: catalog services register web --port 8080 --http http://127.0.0.1:8080/health
 
     Args:
-        file: TOML with [[service]] as in the agent's configuration, instead of the flags.
+        file: Read [[service]] tables from this TOML file instead of using flags. The format is the
+            same as in the agent's configuration.
         id: The instance's ID. Default: the name.
         address: The instance's host. Default: the node's.
         port: The instance's port.
         replication: raft is consistent; gossip works without servers.
-        tag: A tag; it may be repeated.
-        meta: An item of metadata; it may be repeated.
+        tag: A tag. May be repeated.
+        meta: A metadata entry. May be repeated.
         ttl: Add a check that expects heartbeats within this time.
-        http: Add a check that passes while this URL answers 2xx.
+        http: Add a check that passes while this URL returns 2xx.
         tcp: Add a check that passes while this address accepts connections.
-        interval: The time between two checks.
+        interval: The time between checks.
 
     """
     at_most_one(ttl=ttl, http=http, tcp=tcp)
@@ -107,7 +108,7 @@ async def drain(id: str, /, *, via: Local = LOCAL) -> None:
 
 @services.command
 async def undrain(id: str, /, *, via: Local = LOCAL) -> None:
-    """Send new clients to a service again."""
+    """Resume sending new clients to a service."""
     async with via.connect(one_agent=True) as client:
         _show_change(via, id, "is no longer draining", await client.drain(id, terminating=False))
 
@@ -123,10 +124,10 @@ async def maint(
     """Show or set the maintenance mode of the node or a service.
 
     Args:
-        enable: Start maintenance.
-        disable: End maintenance.
+        enable: Enable maintenance mode.
+        disable: Disable maintenance mode.
         service: The ID of a service. Default: the whole node.
-        reason: A text that lookups show.
+        reason: The reason, which is shown in lookups.
 
     """
     at_most_one(enable=enable, disable=disable)

@@ -65,30 +65,33 @@ class Flags:
     Args:
         dev: Run a single server in memory, for development.
         server: Run a server, which takes part in Raft.
-        serverless: The cluster has no servers: services spread by gossip, and there are no keys,
+        serverless: Run a cluster without servers: services spread by gossip, and there are no keys,
             sessions or locks.
         bootstrap_expect: The number of servers that bootstrap a new cluster together: 1, 3 or 5.
         data_dir: The directory for the Raft log and registrations. Default: keep them in memory.
-        bind: The address to listen on, which the others must reach.
-        advertise: Where the others reach this agent, if not at --bind: behind NAT, or with 0.0.0.0.
-        join: An agent of the cluster, or an SRV name. It may be repeated; one that answers is
-            enough.
-        secret_file: The file from `quorum secret`, which closes --bind and --bind-wan to strangers.
-        insecure: Run outside loopback without a secret: anyone who reaches --bind can change the
-            data.
-        join_timeout: How long to try the --join addresses before giving up.
+        bind: The address to listen on, which other agents must be able to reach.
+        advertise: The address at which other agents reach this one. Set it behind NAT, or when
+            binding to 0.0.0.0.
+        join: The address or SRV name of an agent to join. May be repeated; only one needs to
+            respond.
+        secret_file: The file from `quorum secret`, which closes --bind and --bind-wan to
+            unauthenticated peers.
+        insecure: Allow listening beyond loopback without a secret. Anyone who can reach --bind can
+            then modify the data.
+        join_timeout: How long to retry the --join addresses before giving up.
         name: A name that is unique in the cluster. Default: host name and port.
         datacenter: The name of the data centre.
-        cluster: Agents with another cluster name are refused.
-        bind_wan: The address for servers of other data centres, TCP and UDP.
+        cluster: The cluster name. Agents from other clusters are rejected.
+        bind_wan: The address to listen on for other data centres (TCP and UDP).
         advertise_wan: Where other data centres reach this server, if not at --bind-wan.
-        retry_join_wan: The WAN address of a server in another data centre; it may be repeated.
+        retry_join_wan: The WAN address of a server in another data centre. May be repeated.
         http: Serve Consul's HTTP API here, usually 127.0.0.1:8500, or unix://PATH.
-        ui: Serve the web page at /ui/ of --http, which is the default with --dev.
+        ui: Serve the web page at /ui/ on the --http address. Enabled by default with --dev.
         dns: Serve DNS here (UDP and TCP), usually 127.0.0.1:8600.
-        dns_recursor: A resolver for other domains; it may be repeated. Default: they are refused.
+        dns_recursor: An upstream resolver for other domains. May be repeated. Default: refuse such
+            queries.
         log_json: Log one JSON object per line.
-        log_level: The least important messages to log.
+        log_level: The minimum level to log.
 
     """
 
@@ -121,14 +124,15 @@ NO_FLAGS: Final = Flags()
 
 
 def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
-    """Run an agent until SIGINT or SIGTERM; then a client leaves, and a server stops.
+    """Run an agent until SIGINT or SIGTERM.
 
     Raft, gossip and requests share one port (TCP and UDP). Outside loopback it needs --secret-file,
     TLS files or --insecure. TLS files, gossip keys and access control are set in the configuration
     file: see docs/production.md and docs/settings.md.
 
-    A second signal ends the agent at once. A server that stops transfers leadership and stays a
-    voter; `catalog leave` makes any agent leave the cluster.
+    On the first signal, a client agent leaves the cluster, while a server transfers leadership and
+    stops but remains a voter. A second signal stops the agent immediately. `catalog leave` makes
+    either kind of agent leave the cluster.
 
     To try things out: catalog agent --dev --http 127.0.0.1:8500 --dns 127.0.0.1:8600
 
@@ -136,7 +140,8 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
     --bind 127.0.0.1:8301 --join 127.0.0.1:8302 --join 127.0.0.1:8303
 
     Args:
-        config: Settings and services, as TOML, instead of all other flags; SIGHUP reloads it.
+        config: A TOML file of settings and services, used instead of all other flags. SIGHUP
+            reloads it.
 
     """
     settings = configure(flags, config)

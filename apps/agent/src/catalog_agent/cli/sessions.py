@@ -30,12 +30,12 @@ async def create(
     """Create a session and print its ID.
 
     Args:
-        node: The node with which the session ends. Default: the agent's, or with another
-            --dc the server that answers there.
+        node: The node that the session is tied to. Default: the agent's node, or with a remote
+            --dc, the server that responds there.
         name: A description.
         ttl: The session expires unless it is renewed within this time. Default: never.
-        lock_delay: Its keys stay locked for this time after it is lost.
-        behaviour: What happens to the keys that it holds when it ends.
+        lock_delay: How long the session's keys stay locked after it is lost.
+        behaviour: What happens to the session's keys when it ends.
 
     """
     async with via.connect() as client:
@@ -51,7 +51,7 @@ async def list_sessions(*, node: str = "", stale: Stale = False, via: Anywhere =
     """List the sessions.
 
     Args:
-        node: List only those of this node.
+        node: List only this node's sessions.
 
     """
     async with via.connect(filtered=True) as client:

@@ -1,7 +1,7 @@
 """`catalog table`: the rows of the tables that an application has declared.
 
-This program does not have the classes of the rows. So it shows them as they are sent, by the names
-of their fields. See `catalog._registry.listing` for the permissions.
+This program does not have the row classes, so it shows rows in their wire form, by field name. See
+`catalog._registry.listing` for the permissions.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ async def table(
     changes: Count | None = None,
     via: Anywhere = ANYWHERE,
 ) -> None:
-    """List the tables of your own registry, or show and watch the rows of one.
+    """List a custom registry's tables, or show or watch a table's rows.
 
-    Values are shown as they are sent: bytes in Base64, and a time in UTC as seconds since 1970.
-    With --watch and --json it prints one object per line: first all rows, then the changes.
+    Values are shown in their wire form: bytes as base64, and UTC times as seconds since 1970. With
+    --watch and --json it prints one object per line: first all rows, then the changes.
 
     Args:
-        where: Only the rows with a value in a field, as FIELD=VALUE; key=VALUE selects one row.
-        watch: Then show the changes; of several quick ones only their total effect.
-        changes: Watch, and end after this many changes.
+        where: Show only rows that match FIELD=VALUE. Use key=VALUE to select one row.
+        watch: Keep running and show changes. Rapid changes may be coalesced.
+        changes: Watch, and exit after this many changes.
 
     """
     field, equals, value = where.partition("=")

@@ -63,11 +63,11 @@ async def watch(
     With --json it prints one object per line: first the current state, then the changes.
 
     Args:
-        type: A service's instances, the list of services, all nodes, all checks, one key, the keys
-            that begin with NAME, or the events with this or any name.
-        changes: End after this many changes. Default: never.
-        exec: Run this shell command at the start and for each change, with the JSON object on its
-            standard input, in place of printing.
+        type: What to watch: a service's instances, the list of services, all nodes, all checks, one
+            key, the keys that begin with NAME, or events (optionally by name).
+        changes: Exit after this many changes. Default: never.
+        exec: Instead of printing, run this shell command for the initial state and each change,
+            with the JSON object on its standard input.
 
     """
     if type in UNNAMED and name:

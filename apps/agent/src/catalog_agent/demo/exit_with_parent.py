@@ -1,4 +1,4 @@
-"""Run a module as `python -m` would, and exit when the parent does, however it ends.
+"""Run a module as `python -m` would, and exit when the parent does, for whatever reason.
 
 The demo starts each of its processes through this module, with the arguments `MODULE ARGUMENT...`.
 A demo that is killed with SIGKILL cannot stop its children, so they must exit by themselves. Their

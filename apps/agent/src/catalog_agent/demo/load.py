@@ -1,4 +1,4 @@
-"""The write load: writers with keys of their own, and a ledger of what was acknowledged.
+"""The write load: writers with separate keys, and a ledger of acknowledged writes.
 
 Each write has a unique key, so retries are harmless. A write counts as acknowledged when `put`
 returns. After an error it is retried at the next agent, with the same key and value.

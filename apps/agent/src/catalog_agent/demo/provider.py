@@ -1,8 +1,7 @@
 """A provider: a process that counts words over HTTP, and registers itself in the catalog.
 
-`POST /count` with a text answers `{"provider", "words", "distinct", "favourite"}`; `GET /health` is
-what the agent's check asks.
-It serves until it is killed.
+`POST /count` takes plain text and returns `{"provider", "words", "distinct", "favourite"}`;
+`GET /health` serves the agent's health check. The provider runs until it is killed.
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ sender. The datagram crosses the link between their data centres and leaves from
 so replies take the same path back. Datagrams are delayed or dropped individually.
 
 A connection does not show its sender: its port is arbitrary, and all processes have the address
-127.0.0.1, because macOS has no other one. So all connections to a gate cross the same link. Their
-lost data is retransmitted and delays the data after it, as in TCP.
+127.0.0.1, because macOS has no other loopback address. All connections to a gate therefore cross
+the same link. Their lost data is retransmitted and delays the data after it, as in TCP.
 """
 
 from __future__ import annotations

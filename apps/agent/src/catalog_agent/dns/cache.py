@@ -1,4 +1,4 @@
-"""A cache that is limited in bytes."""
+"""A cache with a size limit in bytes."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""A UDP socket whose responses come from the address that the client asked.
+"""A UDP socket that responds from the address that the client queried.
 
-A socket that listens on all addresses of a machine sends from the one that the route suggests.
-Clients ignore a response from another address than the one that they asked. So the socket reports
-the address of each query, and the response is sent from there (RFC 3542, section 4). This is
-done only on Linux.
+A socket bound to a wildcard address takes its source address from the routing table, but clients
+ignore a response from an address they did not query. This socket records each query's destination
+and responds from it (RFC 3542, section 4). This is done only on Linux.
 """
 
 from __future__ import annotations

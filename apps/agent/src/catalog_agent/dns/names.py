@@ -8,11 +8,11 @@
     7f000001.addr.consul          the address in the name: SRV records point to such names
     consul                        the zone itself
 
-A data centre may follow the kind: `web.service.dc2.consul`, or `web.service.dc2.dc.consul`. Without
-one, the agent's own is meant. Addresses of the reverse trees are queried for PTR records (RFC 1035,
+A data centre may follow the kind: `web.service.dc2.consul`, or `web.service.dc2.dc.consul`. It
+defaults to the agent's own. Names in the reverse zones are queried for PTR records (RFC 1035,
 section 3.5, and RFC 3596, section 2.5).
 
-Names are compared without regard to case (RFC 4343). They are returned as they were sent.
+Names are compared case-insensitively (RFC 4343) and returned as they were sent.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Resource records, and DNS messages made of them.
 
 Large services have thousands of records, of which a datagram holds a few. dnspython needs a tenth
-of a millisecond to build one record. Here a record is a few bytes, made once, and a message takes
-as many of them as fit.
+of a millisecond to build one record. Here a record is a few bytes, encoded once, and a message
+takes as many of them as fit.
 """
 
 from __future__ import annotations

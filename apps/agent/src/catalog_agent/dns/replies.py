@@ -1,10 +1,10 @@
-"""Queries as clients send them, and the codes and sizes of their responses.
+"""DNS query parsing, response codes and response sizes.
 
 A name that does not exist gets NXDOMAIN. One that exists without records of the requested type gets
-NOERROR and no answer (NODATA). Both responses have the zone's SOA record (RFC 2308, section 2).
+NOERROR and no answer (NODATA). Both responses include the zone's SOA record (RFC 2308, section 2).
 
-The header alone decides about queries with several questions, and about messages with many records:
-parsing those would cost more than answering ordinary queries.
+Queries with several questions and messages with many records are handled from the header alone,
+because parsing them would cost more than answering an ordinary query.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Finds the records of a name in the catalog.
+"""Resolves a name to records from the catalog.
 
-Responses may come from any server and may be slightly out of date: a name that can be resolved
-without a leader is worth more than the last tenth of a second. Instances that are critical or
-terminating are left out.
+DNS uses stale reads, which any server can answer: resolving names without a leader matters more
+than the last tenth of a second of freshness. Critical and terminating instances are omitted.
 """
 
 from __future__ import annotations

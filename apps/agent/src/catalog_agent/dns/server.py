@@ -2,10 +2,10 @@
 
 The caches only save parsing and encoding. Each response comes from a read of the catalog that began
 after its query had arrived, so permissions, read modes and errors are the same as without them.
-Equal datagrams of one client that wait together share that read.
+Identical queued datagrams from one client share that read.
 
 Under overload the server drops UDP queries, which clients retry, and closes new TCP connections.
-Names of other domains are passed to the recursors, if there are any.
+Queries for other domains are forwarded to the recursors, if there are any.
 """
 
 from __future__ import annotations

@@ -49,20 +49,21 @@ class DnsSettings:
     domain: str = field(default="consul", validator=_check_domain)
     """The domain of all names, as in `web.service.consul`."""
     alt_domain: str = field(default="", validator=_check_domain)
-    """A second domain with the same names; empty: none."""
+    """An optional second domain that serves the same names."""
     node_ttl: int = field(default=0, validator=_check_ttl)
-    """The time for which clients may cache node records; 0 disables caching."""
+    """How long clients may cache node records; 0 disables caching."""
     service_ttl: int = field(default=0, validator=_check_ttl)
-    """The time for which clients may cache service records."""
+    """How long clients may cache service records."""
     only_passing: bool = False
-    """Leave out instances with a warning as well, not only critical ones."""
+    """Omit instances in the warning state as well as critical ones."""
     use_cache: bool = False
-    """Answer from copies of services that the agent keeps up to date, also while no server is
-    reachable. The first query for a service asks a server."""
+    """Answer from the agent's continuously updated cache, even while no server is reachable. The
+    first query for a service goes to a server."""
     truncate: bool = True
-    """Tell clients if records did not fit into a datagram, so that they ask again by TCP. Without
-    this, they use those that did fit."""
+    """Mark a UDP response as truncated if not all records fit, so that clients retry over TCP.
+    Otherwise clients use the records that fit."""
     recursors: tuple[str, ...] = field(default=(), converter=_addresses, validator=_check_recursors)
-    """`host:port` of resolvers for names outside of the domain; none: such names are refused."""
+    """Upstream resolvers (`host:port`) for names outside the domain. Without any, such queries are
+    refused."""
     recursor_timeout: float = field(default=2.0, validator=_check_timeout)
     """The timeout for each of the `recursors`."""

@@ -1,4 +1,4 @@
-"""Ends lookups early if no server is alive, so that clients can turn to another resolver."""
+"""Fails lookups early if no server is alive, so that clients can try another resolver."""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 
 An instance has its own address or that of its node. If that is a host name, an address query gets a
 CNAME record. An SRV record must point to a name (RFC 2782): the node's, or `<hex>.addr` if the
-service has its own address. The addresses of these names are sent along, so that one query is
-enough.
+service has its own address. The addresses of these names are included in the response, so that one
+query is enough.
 """
 
 from __future__ import annotations

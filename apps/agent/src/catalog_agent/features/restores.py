@@ -1,11 +1,11 @@
 """Restoring a backup through the log, so that all replicas replace their state at the same entry.
 
-A backup is larger than a log entry may be. So it is compressed and written in chunks, which are
-rows like any others. The command with the last chunk replaces all parts of the registry.
+A backup can exceed the size limit of a log entry, so it is compressed and written in chunks, as
+ordinary rows. The command with the last chunk replaces all parts of the registry.
 
 The backup may come from another cluster with a longer log. Therefore everything counts as written
 by that command: no index decreases, waiting readers wake, and compare-and-set fails for values that
-were read before. `Timers` keep their remaining time, and leases get their whole time again. A part
+were read before. `Timers` keep their remaining time, and leases restart with their full TTL. A part
 with other cluster times in its rows adds `shift` to them in a method `_on_restored(self, shift)`.
 """
 

@@ -1,4 +1,4 @@
-"""Passes a call that needs a server's own knowledge from any agent to one of its servers."""
+"""Forwards a call that only a server can answer from any agent to one of its servers."""
 
 from __future__ import annotations
 

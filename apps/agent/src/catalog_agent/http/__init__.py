@@ -26,6 +26,6 @@ JSON:
     acl_json     tokens, policies and roles as JSON, and back
 
 The other modules are the handlers, named after the parts of the API: kv, session, health and so on.
-`agent_admin` has those of `agent/` that are about the cluster, and `disabled` the features that do
-not exist here.
+`agent_admin` handles the cluster-related `agent/` endpoints, and `disabled` the unsupported
+features.
 """

@@ -1,7 +1,7 @@
-"""The ASGI app: its routes, and the way from a request to its handler and back.
+"""The ASGI app: routing and request dispatch.
 
-Every exception that a handler raises becomes a status and a sentence here. A blocking query ends as
-soon as its client disconnects.
+Every exception that a handler raises becomes a status code and a message here. A blocking query is
+cancelled as soon as its client disconnects.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""JSON bodies of requests: keys in any case, values of known types, limited sizes.
+"""JSON request bodies, with case-insensitive keys, type checks and size limits.
 
-Go matches the keys of an object without regard to case, so clients write `name`, `Name` and `NAME`.
-Some fields have a second spelling with underscores. A field that is missing or null is empty.
+Go matches object keys case-insensitively, so clients write `name`, `Name` and `NAME`. Some fields
+have a second spelling with underscores. A field that is missing or null is empty.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""One HTTP/1.1 connection: its task passes one request after the other to an ASGI app.
+"""One HTTP/1.1 connection, whose task passes requests to an ASGI app in sequence.
 
-Bytes are read only when they are needed, so a client cannot fill the memory. A client that sends
+Bytes are read only when they are needed, so a client cannot exhaust memory. A client that sends
 nothing, or half a request, or that stops reading its response, is disconnected.
 """
 

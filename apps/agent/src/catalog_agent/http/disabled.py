@@ -1,4 +1,4 @@
-"""Features that do not exist here. They answer as Consul does when it has them disabled."""
+"""Unsupported features, which respond as they do in Consul when disabled."""
 
 from __future__ import annotations
 

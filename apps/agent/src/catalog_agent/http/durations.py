@@ -1,7 +1,7 @@
-"""Durations in Go's notation: `15s`, `1h30m`, `1.5ms`. This project counts in seconds.
+"""Durations in Go's notation: `15s`, `1h30m`, `1.5ms`. This project uses seconds.
 
-Consul's clients send a duration as such a text or as a number of nanoseconds. Some responses have
-texts, others nanoseconds.
+Consul's clients send a duration as such a string or as a number of nanoseconds. Some responses use
+strings, others nanoseconds.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A cache of the JSON of immutable values.
 
-An encoding is used only for the very object that it was made of. Every request still makes its own
-read, which returns another object after a change or a restore, or if access control hides a part.
-So nothing has to be invalidated, and no read mode or permission depends on this cache.
+The cache is keyed by object identity. Every request still performs its own read, which returns a
+different object after a change or a restore, or if access control hides part of it. The cache
+therefore never needs invalidating, and cannot affect consistency or permissions.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Errors of the HTTP interface: a status and one sentence of plain text.
 
-Consul's clients decide by the status and show the text. This module alone maps the registry's
-errors to statuses.
+Consul's clients act on the status and show the text. This module alone maps the registry's errors
+to statuses.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The fields that Consul's objects have in requests; see `Fields.only`.
+"""The fields allowed in Consul's request objects; see `Fields.only`.
 
 A misspelt field must be an error: otherwise a service is registered without its check, or a whole
 node is removed instead of one service.

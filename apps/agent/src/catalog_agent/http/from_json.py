@@ -1,11 +1,11 @@
 """Consul's JSON objects as the registry's values.
 
 Everything that is accepted is stored. Settings that the registry has no use for become extensions
-of the value, and are returned as they were sent. Settings that would need a feature which does not
-exist here are refused by name: accepting them would promise something that does not happen.
+of the value, and are returned as they were sent. Settings that require an unsupported feature are
+rejected by name, because accepting them would promise something that does not happen.
 
-Consul's lower limits hold: a check runs at most once a second, and no service is deregistered that
-has been critical for less than a minute.
+Consul's minimums apply: a check runs at most once a second, and a service must be critical for at
+least a minute before it is deregistered.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks of each request before it is routed: `Host`, `Origin` and rate limits.
+"""Checks applied to each request before routing: `Host`, `Origin` and rate limits.
 
 Any web page can make its visitor's browser send requests to `127.0.0.1:8500`. The browser then
 names the page in `Origin`. A page can also point its own domain name at the agent's address (DNS

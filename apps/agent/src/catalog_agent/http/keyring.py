@@ -1,4 +1,4 @@
-"""Encryption keys of gossip: `/v1/operator/keyring`. Responses contain fingerprints of keys only.
+"""Gossip encryption keys: `/v1/operator/keyring`. Responses contain only key fingerprints.
 
 In Consul, a data centre and the WAN pool share their keys. Here each has its own keyring, and
 `?wan` selects the one to change.

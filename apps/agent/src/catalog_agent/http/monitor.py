@@ -1,8 +1,8 @@
 """The agent's log as a stream: `/v1/agent/monitor`.
 
-The stream has the lines that this process logs from now on, at the requested level or above. Lines
-below the agent's own `log_level` do not exist. A slow reader misses lines: the agent does not wait.
-The stream ends when its token may no longer read the agent.
+The stream carries the lines that this process logs from now on, at the requested level or above.
+Lines below the agent's own `log_level` are not available. A slow reader misses lines rather than
+blocking the agent. The stream ends when its token may no longer read the agent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Operation of the servers: `/v1/operator/...`."""
+"""Operator endpoints: `/v1/operator/...`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The requests of one connection, as httptools (llhttp) finds them in its bytes."""
+"""Parses a connection's bytes into requests, using httptools (llhttp)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The common code with which all handlers read and write the registry.
+"""Registry reads and writes shared by all handlers.
 
 A read takes the options of its request (consistency, blocking, filter), and its reply gives the
 headers of the response. A write returns true or false where Consul does.

@@ -1,8 +1,8 @@
 """The HTTP server: ports, TLS, and limits on the number of connections.
 
-One connection too many gets status 429.
+Connections over the limit receive status 429.
 
-Stopping is immediate: all connections are closed, also those of blocking queries.
+Shutdown is immediate and closes all connections, even those with blocking queries.
 """
 
 from __future__ import annotations

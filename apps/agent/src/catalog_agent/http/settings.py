@@ -44,34 +44,35 @@ class HttpSettings:
     """Limits and protection of the HTTP interface; see docs/access-control.md."""
 
     connections_max: int = field(default=4096, validator=_check_count)
-    """Connections at a time. Each blocking query of a client occupies one."""
+    """The maximum number of concurrent connections. Each blocking query occupies one."""
     connections_per_client_max: int = field(default=200, validator=_check_count)
-    """Connections at a time from one address; Consul's `http_max_conns_per_client`."""
+    """The maximum number of concurrent connections from one address, like Consul's
+    `http_max_conns_per_client`."""
     read_rate_per_client: float = field(default=inf, validator=_check_rate)
-    """Reads per second from one address; further ones get status 429."""
+    """Reads per second allowed from one address. Excess requests receive status 429."""
     write_rate_per_client: float = field(default=inf, validator=_check_rate)
-    """Writes per second from one address; further ones get status 429."""
+    """Writes per second allowed from one address. Excess requests receive status 429."""
     read_rate: float = field(default=inf, validator=_check_rate)
-    """Reads per second from all clients together; further ones get status 503."""
+    """Reads per second allowed across all clients. Excess requests receive status 503."""
     write_rate: float = field(default=inf, validator=_check_rate)
-    """Writes per second from all clients together; further ones get status 503."""
+    """Writes per second allowed across all clients. Excess requests receive status 503."""
     tls_cert: Path | None = field(default=None, converter=optional(Path))
     """The certificate (PEM) for HTTPS. A renewed file is used without a restart."""
     tls_key: Path | None = field(default=None, converter=optional(Path))
-    """The private key (PEM) of that certificate, not encrypted."""
+    """The unencrypted private key (PEM) for `tls_cert`."""
     tls_client_ca: Path | None = field(default=None, converter=optional(Path))
-    """HTTPS clients need a certificate that this authority has signed; `None`: they need none."""
+    """If set, HTTPS clients must present a certificate signed by this certificate authority."""
     socket_user: str = field(default="", validator=instance_of(str))
-    """The owner of a Unix socket, by name or number; empty: the agent's user."""
+    """The Unix socket's owner, by name or number. Defaults to the agent's user."""
     socket_group: str = field(default="", validator=instance_of(str))
-    """The group of a Unix socket, by name or number; empty: the agent's group."""
+    """The Unix socket's group, by name or number. Defaults to the agent's group."""
     socket_mode: str = field(default="", validator=_check_form)
-    """The permissions of a Unix socket in octal; empty: `600`, or `660` with `socket_group`."""
+    """The Unix socket's permissions in octal. Defaults to `600`, or `660` with `socket_group`."""
     allowed_hosts: tuple[str, ...] = field(default=(), converter=strings, validator=_check_form)
-    """Domain names that the `Host` header may have; `*` matches any text. If there are none, the
-    header is only checked on loopback addresses."""
+    """The domain names allowed in the `Host` header; `*` is a wildcard. If empty, the header is
+    checked only on loopback addresses."""
     allowed_origins: tuple[str, ...] = field(default=(), converter=strings, validator=_check_form)
-    """Web sites whose pages may send requests, besides the agent's own page."""
+    """The origins whose pages may send requests, in addition to the agent's own page."""
 
     def __attrs_post_init__(self) -> None:
         if (self.tls_cert is None) != (self.tls_key is None):

@@ -3,7 +3,7 @@
 Each type has one function, and all endpoints use it: a service looks the same wherever it is read.
 Next to it is the description of its fields for `?filter=`.
 
-Consul knows settings that the registry does not (`Proxy`, `Locality`, `Ports`, a check's
+Consul has settings that the registry does not (`Proxy`, `Locality`, `Ports`, a check's
 `Definition`). They are stored as extensions of the values, and returned as they were sent.
 """
 

@@ -1,6 +1,6 @@
-"""Transactions: `/v1/txn`. Up to 128 operations, of which all are done or none.
+"""Transactions: `/v1/txn`. Up to 128 operations, applied atomically.
 
-Errors name the operations that failed, as Consul does: one that is not valid does not hide the
+Errors name the operations that failed, as Consul does: an invalid operation does not hide the
 errors of the others.
 """
 

@@ -1,4 +1,4 @@
-"""A Unix socket whose file has an owner and a mode, which decide who may connect."""
+"""A Unix socket whose owner and mode control who may connect."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Stands for `sqlite3` under `quorum-sqlite run`: imports the real one, and loads the extension.
+"""A `sqlite3` shim for `quorum-sqlite run`: imports the real module and loads the extension.
 
-That Python may have an environment of its own, in which `quorum_sqlite` is not installed. Unlike
-`sitecustomize`, this module is also found if a tracer has put its own folder before ours.
+The program may run in its own environment, where `quorum_sqlite` is not installed. Unlike
+`sitecustomize`, this module is found even if a tracer puts its own directory ahead of ours.
 """
 
 import sys

@@ -33,7 +33,7 @@ log = logging.getLogger("catalog")
 
 @define(eq=False)
 class UserEvents:
-    """The latest events, which an agent offers."""
+    """The agent's methods for firing user events and listing recent ones."""
 
     _gossip: rumor.Agent
     _services: Callable[[], Mapping[str, Service]]
@@ -55,11 +55,11 @@ class UserEvents:
     ) -> Event:
         """Send an event to all agents, or to those that match the patterns; see `Event`.
 
-        Name, payload and patterns have at most about 500 bytes together.
+        The name, payload and patterns are limited to about 500 bytes in total.
 
         Raises:
             ValueError: the event is too large; it was not sent.
-            Overloaded: too many events wait to be sent; this one was not sent.
+            Overloaded: too many events are queued; this one was not sent.
             Unavailable: this agent has left the cluster; the event was not sent.
 
         """
@@ -84,7 +84,7 @@ class UserEvents:
         after: int | None = None,
         wait: float = WAIT_SECONDS_MAX,
     ) -> EventList:
-        """Return the events with a name, or all. Wait up to `wait` s while the index is `after`."""
+        """List events, optionally by name. Block up to `wait` s while the index equals `after`."""
         with trio.move_on_after(min(wait, WAIT_SECONDS_MAX)):
             while self._index == after:
                 await self._wakeup.wait()

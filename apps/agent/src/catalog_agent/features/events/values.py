@@ -29,7 +29,7 @@ class Event:
     """A user event, as an agent received it."""
 
     id: str
-    """The same on all agents."""
+    """The event's ID, which is the same on all agents."""
     name: str = field(validator=check_name)
     payload: bytes = field(default=b"", validator=instance_of(bytes))
     node: str = field(default="", validator=check_pattern)
@@ -37,7 +37,7 @@ class Event:
     service: str = field(default="", validator=check_pattern)
     """A regular expression. An agent keeps the event only if one of its service names matches."""
     tag: str = field(default="", validator=check_pattern)
-    """A regular expression for a tag that such a service must have."""
+    """A regular expression. The matching service must also have a matching tag."""
     clock: int = 0
     """A Lamport clock: an event that was caused by another one has a later clock."""
 
@@ -51,7 +51,7 @@ class Event:
 
     @classmethod
     def from_payload(cls, name: str, payload: bytes, clock: int) -> Event:
-        """Decode the result of `to_payload`; raise `ProtocolError` if it is no valid event."""
+        """Decode the result of `to_payload`; raise `ProtocolError` if it is not a valid event."""
         try:
             event_id, content, node, service, tag = cbor2.loads(payload, **STRICT)
             return cls(str(UUID(event_id)), name, content, node, service, tag, clock)

@@ -1,4 +1,4 @@
-"""The overview that an agent offers: that of a server, and the services with gossip replication.
+"""An agent's overview: a server's overview plus the gossip-replicated services.
 
 Its version is the server's version, a dot, and the gossip index. It also works without servers.
 """
@@ -36,7 +36,7 @@ class Overviews:
     async def overview(
         self, caller: Caller, last_version: str = "", wait: float = 5.0
     ) -> OverviewReport:
-        """Return the overview, after waiting up to `wait` seconds while it has `last_version`."""
+        """Return the overview, blocking up to `wait` seconds while it is at `last_version`."""
         version, _, index = last_version.partition(".")
         report, wait = None, min(wait, WAIT_SECONDS_MAX)
         if index == self._index:
@@ -50,7 +50,7 @@ class Overviews:
     async def without_gossip(
         self, caller: Caller, last_version: str, wait: float, *, forward: bool = True
     ) -> OverviewReport:
-        """Return the overview of a server; in a cluster without servers, only the agents."""
+        """Return a server's overview. In a serverless cluster, it lists only the agents."""
         node = self._node
         if node.config.serverless:
             await trio.sleep(wait if last_version else 0)

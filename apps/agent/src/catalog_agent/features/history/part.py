@@ -1,11 +1,11 @@
-"""The cluster's recent history for people: a bounded list of events with times and causes.
+"""The cluster's recent history: a bounded list of events with times and causes.
 
 Like all state it is a function of the log, so it is the same on all servers and survives restarts.
-Cluster time is not the time of day: it stands still while there is no leader. So each leader
+Cluster time is not wall-clock time: it stands still while there is no leader. Each leader therefore
 records its clock once (`History.record_leader`), which gives the offset for its term.
 
-The history begins with the first such record. That cannot be written while a server lacks this
-part, so all servers begin at the same entry. Results contain only what the caller may read.
+The history begins with the first such record. The record cannot be written while a server lacks
+this part, so all servers begin at the same entry. Results contain only what the caller may read.
 """
 
 from __future__ import annotations
@@ -102,19 +102,19 @@ class Acquisition:
 
 @define
 class History:
-    """The part of the registry that has the latest events."""
+    """The registry part that stores recent events."""
 
     is_built_in: ClassVar[bool] = True
 
     heads: Table[str, Head] = Factory(Table)
-    """It has one row, once the history has begun."""
+    """The head of the history: a single row, once recording has begun."""
     rows: Table[tuple[str, int], HistoryEvent] = Factory(Table)
-    """The events by their kinds and numbers."""
+    """The events, keyed by `(kind, number)`."""
     counts: Table[str, int] = Factory(Table)
     """The number of the last event of each kind."""
     agents: Table[str, AgentReport] = Factory(Table)
     acquired: Table[str, Acquisition] = Factory(Table)
-    """By the keys of the locks that are held."""
+    """The acquisition of each held lock, by key."""
 
     @needs()
     def events(
@@ -125,9 +125,9 @@ class History:
         search: str = "",
         limit: int = 100,
     ) -> Reply[tuple[HistoryEvent, ...]]:
-        """Return the latest events that meet all given conditions, the newest first.
+        """Return the most recent events that match all given filters, newest first.
 
-        `search` is a part of the text, the cause, the origin or the service's name, in any case.
+        `search` is a case-insensitive substring of the text, cause, origin or service name.
         """
         may_read = caller().may_read
         found = (
@@ -142,7 +142,7 @@ class History:
 
     @needs()
     def instances_at(self, time_ms: int, service: str = "") -> Reply[tuple[PastInstance, ...]]:
-        """Return the instances at an earlier time; `ValueError` if the history begins later."""
+        """Return the instances as of `time_ms`; raise `ValueError` if the history starts later."""
         if (head := self.heads.get("")) is not None and time_ms < head.complete_ms:
             begin = datetime.fromtimestamp(head.complete_ms // 1000 + 1, UTC)
             raise ValueError(

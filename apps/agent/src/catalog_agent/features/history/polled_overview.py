@@ -26,7 +26,7 @@ POLL_SECONDS: Final = 2.0
 async def poll_overview(
     catalog: Catalog, last_version: str = "", wait: float = 5.0
 ) -> OverviewReport:
-    """Make an overview without events from ordinary calls, which the caller's token limits."""
+    """Build an overview, without events, from ordinary calls made with the caller's token."""
     await trio.sleep(min(wait, POLL_SECONDS) if last_version else 0)
     members, peers = await catalog.members(), (await catalog.call(Operator.peers, stale=True)).peers
     leader = next((one.name for one in peers if one.leader), None)

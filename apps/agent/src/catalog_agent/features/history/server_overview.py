@@ -1,4 +1,4 @@
-"""The overview that a server makes of its replica and of gossip, also without a leader."""
+"""The overview that a server builds from its replica and gossip, even without a leader."""
 
 from __future__ import annotations
 

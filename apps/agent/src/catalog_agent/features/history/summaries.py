@@ -1,4 +1,4 @@
-"""The pieces of an overview, whichever source it is made of."""
+"""The building blocks of an overview, shared by all of its sources."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The values of the cluster's history and of its overview.
+"""Value types for the cluster's history and overview.
 
 Times are milliseconds since 1970 by the leader's clock.
 """
@@ -44,7 +44,7 @@ class PastInstance:
 
     @classmethod
     def of(cls, one: Instance) -> PastInstance:
-        """Return that part of an instance."""
+        """Extract the recorded fields from an instance."""
         service = one.service
         return cls(service.name, service.id, one.node.name, one.address, service.port, one.status)
 
@@ -55,7 +55,7 @@ class HistoryEvent:
 
     index: int
     term: int
-    """Index and term of the log entry that caused the change."""
+    """The term of the log entry that caused the change."""
     time_ms: int
     kind: HistoryKind
     text: str
@@ -87,7 +87,8 @@ class Problem:
     """A condition that needs an operator's attention."""
 
     kind: str = field(validator=check_name)
-    """Of agents: disk, link, certificate, crash. Of servers: leader, node, service, flapping."""
+    """Agents report disk, link, certificate or crash; servers report leader, node, service or
+    flapping."""
     status: Status
     text: str = field(converter=shorten, validator=check_text)
     cause: str = field(default="", converter=shorten, validator=check_text)
@@ -108,13 +109,13 @@ class NodeSummary:
     health: str
     """A value of `MemberHealth`; empty for an external node."""
     status: Status
-    """The most severe status of its problems."""
+    """The most severe status of the node's problems."""
     started_ms: int | None
-    """The start of its agent, by the agent's clock."""
+    """When the node's agent started, by its own clock."""
     vector: tuple[float, ...]
-    """Its network coordinate in seconds; empty before the first measurement."""
+    """The node's network coordinate in seconds; empty before the first measurement."""
     port: int | None = None
-    """The port of its agent; `None` if gossip does not know the node."""
+    """The agent's port, or `None` if gossip does not know the node."""
 
 
 @frozen
@@ -126,17 +127,18 @@ class ServiceSummary:
     warning: int
     critical: int
     tags: tuple[str, ...]
-    """The first few, in alphabetical order."""
+    """The first few tags, in alphabetical order."""
     cause: str
-    """The reason why its worst instance fails, and which others fail; empty if none does."""
+    """Why the worst instance is failing, and which others are. Empty if none is failing."""
 
 
 @frozen
 class OverviewReport:
-    """The state of a data centre as one server sees it. Lists have failing items first."""
+    """The state of a data centre as one server sees it. Failing items are listed first."""
 
     version: str
-    """Changes with the overview. It is no index, since the loss of the leader writes no entry."""
+    """Changes whenever the overview does. It is not a log index, because losing the leader writes
+    no entry."""
     datacenter: str
     time_ms: int
     leader: str | None
@@ -145,15 +147,15 @@ class OverviewReport:
     services: tuple[ServiceSummary, ...]
     problems: tuple[Problem, ...]
     events: tuple[HistoryEvent, ...]
-    """The latest few."""
+    """The most recent events."""
     raft_event: HistoryEvent | None
     """The last election or change of the Raft configuration."""
     operator: bool
     """True if the caller may also call `Operator.health`."""
     serverless: bool = False
-    """True if the cluster has no servers on purpose, and so no leader and no history."""
+    """True if the cluster is configured without servers, and so has no leader or history."""
     failure_tolerance: int | None = None
-    """The number of voters that may still fail without stopping writes; `None`: no leader."""
+    """How many voters can fail without stopping writes, or `None` if there is no leader."""
 
 
 @frozen
@@ -163,7 +165,7 @@ class LockHolder:
     key: str
     session: SessionRecord
     since_ms: int | None
-    """`None` if the lock comes from a restored snapshot."""
+    """When the lock was acquired, or `None` if it comes from a restored snapshot."""
     ends_ms: int | None
     """The time at which the session expires unless it is renewed; `None` if it has no TTL."""
 

@@ -1,10 +1,10 @@
 """Execution of prepared queries, with failover to other data centres.
 
-If a query finds no instance in its own data centre, others are asked one after the other until one
-has an instance. They receive the query itself, and need not know it. If none has one, and one of
-them could not be asked, the query fails: an empty result would say that there is no instance.
+If a query finds no local instance, other data centres are tried in turn until one has an instance.
+They receive the full query, so they need not store it. If none has an instance and at least one was
+unreachable, the query fails, because an empty result would claim that no instance exists.
 
-A query that waits for a change only waits for changes in its own data centre.
+A blocking query waits only for changes in its own data centre.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ TRY_SECONDS_MAX: Final = 2.0
 
 
 class QueryExecution:
-    """Executes prepared queries. A server does the work, because only it gets their tokens."""
+    """Executes prepared queries on a server, because only servers can read their tokens."""
 
     def __init__(self, node: RunningNode) -> None:
         self._node, self._calls = node, ServerCalls(node)
@@ -68,17 +68,17 @@ class QueryExecution:
         agent: str = "",
         forward: bool = True,
     ) -> Reply[QueryResult | None]:
-        """Return the instances that the query's own token may read, or else the caller's.
+        """Execute a query with its own token, or with the caller's if it has none.
 
         Args:
             caller: see `offered`.
             name: an ID, a name, or a name that a template matches. Without a match, the value of
                 the reply is `None`.
-            options: their consistency applies in all data centres.
-            near: a node that replaces the query's own `near`.
+            options: the read options, whose consistency mode applies in every data centre.
+            near: a node that overrides the query's own `near`.
             address: the address of the node that `_ip` stands for.
             agent: the node that `_agent` stands for; by default the agent that answers.
-            forward: false if an agent has passed the call on.
+            forward: false if an agent has already forwarded the call.
 
         Raises:
             NoPath: no instance was found, and a data centre that may have one did not answer.

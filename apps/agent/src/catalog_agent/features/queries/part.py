@@ -26,7 +26,7 @@ TOPIC: Final = "queries"
 
 @define
 class Queries:
-    """The prepared queries. For one without a name, knowing its ID is the permission."""
+    """The stored prepared queries. Knowing an unnamed query's ID grants access to it."""
 
     is_built_in: ClassVar[bool] = True
 
@@ -50,7 +50,7 @@ class Queries:
 
     @needs()
     def all(self) -> Reply[tuple[PreparedQuery, ...]]:
-        """Return all queries. Only those who may read tokens get the ones without a name."""
+        """Return all queries. Unnamed queries are included only if the caller may read tokens."""
         reader, rows = caller(), self.rows.scan().values()
         found = (one for one in rows if one.name or one.is_template or reader.may_read("acl"))
         return reply(tuple(found), index_of(TOPIC)).visible_to(reader)
@@ -67,7 +67,7 @@ class Queries:
 
     @needs()
     def run(self, service: QueryService) -> Reply[tuple[Instance, ...]]:
-        """Return the instances that a query of another data centre selects, unsorted."""
+        """Return the instances that a query from another data centre selects, unsorted."""
         found = registry().services.lookup(service.service)
         chosen = tuple(one for one in found.value.instances if _fits(service, one))
         return Reply(chosen, found.index, filtered=found.filtered)

@@ -1,12 +1,12 @@
 """Prepared queries: lookups that are stored in the catalog under a name.
 
-This module has the values; `catalog_agent.features.queries.part` stores and resolves them.
-A query is executed by its ID or name. One with a template matches all names that start with its
-own, and can use the requested name in its fields: `${name.full}`,
-`${name.prefix}`, `${name.suffix}`, and `${match(0)}` with the groups of its regular expression.
+This module defines the value types; `catalog_agent.features.queries.part` stores and resolves them.
+A query is executed by its ID or name. A template query matches all names that start with its own,
+and can use the requested name in its fields: `${name.full}`, `${name.prefix}`, `${name.suffix}`,
+and `${match(0)}` with the groups of its regular expression.
 
-Where nothing is found here, other data centres are asked if the query says so: see `Failover`, and
-`catalog_agent.features.queries.failover`, which does it. They need not have the query.
+A query can fail over to other data centres, which need not store it themselves; see `Failover` and
+`catalog_agent.features.queries.failover`.
 """
 
 from __future__ import annotations
@@ -34,17 +34,18 @@ from catalog_agent.patterns import check_pattern
 
 @frozen
 class Template:
-    """The part of a query by which it matches many names."""
+    """The settings that let one query match many names."""
 
     type: str = field(default="name_prefix_match", validator=check_optional_name)
-    """Empty: the other fields are only stored, and the query answers to its own name."""
+    """The template type. If empty, the other fields have no effect and the query matches only its
+    own name."""
     regexp: str = field(default="", validator=check_pattern)
     remove_empty_tags: bool = field(default=False, validator=instance_of(bool))
 
 
 @frozen
 class Failover:
-    """The other data centres to ask if there is no instance here."""
+    """The data centres to try if there is no local instance."""
 
     nearest_n: int = field(default=0, validator=[instance_of(int), ge(0)])
     """The number of nearest data centres, by round-trip time, that are asked first."""
@@ -78,12 +79,12 @@ class PreparedQuery:
     """A UUID that the client chooses."""
     service: QueryService = field(validator=instance_of(QueryService))
     name: str = field(default="", validator=check_optional_name)
-    """Unique. Empty: the query is executed by its ID only."""
+    """A unique name. If empty, the query can be executed only by ID."""
     session: str = field(default="", validator=check_optional_name)
-    """The query ends with this session."""
+    """The session that the query is tied to. The query is deleted when the session ends."""
     template: Template | None = None
     dns_ttl: float | None = field(default=None, converter=seconds)
-    """Seconds for which a DNS answer may be cached; `None`: the setting of the DNS server."""
+    """How long a DNS response may be cached, in seconds. `None` uses the DNS server's setting."""
     token: str = field(default="", repr=False, converter=clip, validator=check_text)
     """The secret of the token whose permissions apply when the query is executed. If it is
     empty, the caller's token applies."""
@@ -92,16 +93,16 @@ class PreparedQuery:
 
     @property
     def lower_name(self) -> str:
-        """Finds the query in any case."""
+        """The lower-case name, for case-insensitive lookup."""
         return self.name.lower()
 
     @property
     def is_template(self) -> bool:
-        """Return whether the query answers to all names that begin with its own."""
+        """Return whether the query matches all names that begin with its own."""
         return self.template is not None and self.template.type != ""
 
     def visible_to(self, caller: Caller) -> PreparedQuery | None:
-        """See `Caller.visible`. Only those who may write tokens see the query's token."""
+        """See `Caller.visible`. Only callers that may write tokens see the query's token."""
         if (self.name or self.is_template) and not caller.may_read("query", self.name):
             return None
         if self.token and not caller.may(Need("acl", WRITE)):

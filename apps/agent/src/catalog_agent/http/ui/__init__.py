@@ -39,7 +39,7 @@ DISABLED: Final = b"The web page is disabled. Start the agent with --ui, or set 
 
 
 class Pages:
-    """Answers all paths outside the API, from memory: the page also works if the disk does not."""
+    """Serves all paths outside the API from memory, so the page works even if the disk fails."""
 
     def __init__(self, *, enabled: bool) -> None:
         self._files: dict[str, tuple[bytes, bytes, bytes]] = {}
