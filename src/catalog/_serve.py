@@ -188,26 +188,26 @@ def _parser() -> ArgumentParser:
     parser = ArgumentParser(prog="python -m catalog")
     serving = parser.add_subparsers(dest="command", required=True).add_parser(
         "serve",
-        help="run a server of a registry",
+        help="run a registry server",
         description=__doc__,
         formatter_class=RawDescriptionHelpFormatter,
         usage="%(prog)s MODULE:CLASS [OPTION ...] [-- COMMAND ...]",
     )
     add = serving.add_argument
-    add("registry", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
-    add("--data-dir", help="this server's own directory")
+    add("registry", metavar="MODULE:CLASS", help="the registry class, or a factory for it")
+    add("--data-dir", help="this server's data directory")
     add("--name", help="unique in the cluster; by default the stored name, or else HOSTNAME-PORT")
     add("--bind", "--listen", metavar="HOST:PORT", help="TCP and UDP; by default 127.0.0.1:8300")
     add("--advertise", metavar="HOST:PORT", help="where others reach this server, if not at --bind")
-    add("--join", action="append", metavar="HOST:PORT,...", help="servers of the cluster")
-    add("--bootstrap-expect", type=int, metavar="N", help="the number of founders: 1, 3 or 5")
+    add("--join", action="append", metavar="HOST:PORT,...", help="the servers to join")
+    add("--bootstrap-expect", type=int, metavar="N", help="the initial cluster size: 1, 3 or 5")
     add("--secret-file", metavar="FILE", help="from `quorum secret`; or set QUORUM_SECRET_FILE")
     add("--insecure", action="store_true", default=None, help="run without a secret or TLS")
     add("--cluster", help="the cluster's name; by default `default`")
     text = "a function that only the leader runs; may be repeated"
     add("--on-leader", action="append", default=[], metavar="MODULE:FUNCTION", help=text)
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
-    add("--config", type=Path, metavar="FILE", help="TOML, also for access control and TLS")
+    add("--config", type=Path, metavar="FILE", help="TOML settings, including ACLs and TLS")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
     add_application(serving)
     return parser

@@ -78,17 +78,17 @@ class KeptRow(facades.KeptRowFacade[AsyncioCallers, T]):
     """An ephemeral row held by this program; see `catalog.KeptRow`."""
 
     async def put(self, row: T) -> None:
-        """Replace the row, with the block's command. Raises the errors of `do`.
+        """Replace the row using the block's command. Raises the same errors as `do`.
 
         Raises:
-            RowLost: the row is `lost` at present, and was not changed.
-            ValueError: the new row has another key.
+            RowLost: the row is currently `lost` and was not changed.
+            ValueError: the new row has a different key.
 
         """
         await self.callers.run(lambda: self.inner.put(row))
 
     async def wait_lost(self) -> None:
-        """Wait until the row is lost for good. This suits a block that has nothing else to do."""
+        """Wait until the row is permanently lost. Useful in a block with nothing else to do."""
         await self.callers.run(self.inner.wait_lost, writes=False)
 
 
@@ -114,7 +114,7 @@ class Subscription(AsyncioWatch[V | C], facades.SubscriptionFacade[V, C], Generi
     async def lookup(
         self: Subscription[View, Change], *, healthy: bool = True, tag: str | None = None
     ) -> View:
-        """Return the instances of `view` that are healthy, or have a tag; the result is cached."""
+        """Return `view` filtered by health or tag. The result is cached."""
         service = cast("subscriptions.Subscription", self._subscription)
         return await self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
@@ -126,7 +126,7 @@ class Catalog(Facade[AsyncioCallers, R_co]):
     """
 
     def at(self, datacenter: str) -> Catalog:
-        """Return the registry of another data centre, with the same methods.
+        """Return a handle with the same methods for another data centre's registry.
 
         Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
         raise `NoPath` if no server there is known or can be reached.
@@ -134,7 +134,7 @@ class Catalog(Facade[AsyncioCallers, R_co]):
         return Catalog(self.callers, self.inner.at(datacenter))
 
     def with_token(self, secret: str) -> Catalog:
-        """Return the same registry for the holder of an access token.
+        """Return a handle for the same registry that makes its calls with this access token.
 
         See docs/registries/access-control.md.
         """
@@ -147,30 +147,30 @@ class Catalog(Facade[AsyncioCallers, R_co]):
     ) -> T:
         """Apply a command of the registry, or of one of its parts, exactly once; return its result.
 
-        If the caller is cancelled, the command is applied at most once, possibly later. The errors
-        are those of `quorum.Client.do`.
+        If the caller is cancelled, the command is applied at most once, possibly later. Raises the
+        same errors as `quorum.Client.do`.
         """
         return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
 
     async def read(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Return the result of a method that changes nothing. It has all earlier writes."""
+        """Run a query and return its result. The read is linearizable."""
         return await self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
 
     async def look(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Like `read`, but stale: any server answers at once, also without a leader."""
+        """Run a query as a stale read: any server answers immediately, even without a leader."""
         return await self.callers.run(lambda: self.inner.look(query, *args, **kwargs), writes=False)
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> AsyncioWatch[T]:
-        """Iterate over the results of `read`: the present one, and each later one that differs.
+        """Iterate over a query's results: the current result, then each one that differs.
 
-        Of several quick changes only the last may be seen. While no server answers, the iterator
-        waits, and its `connected` is false.
+        Rapid changes may be coalesced. While no server responds, the iterator waits and its
+        `connected` attribute is false.
         """
         return AsyncioWatch(self.callers, self.inner.watch(query, *args, **kwargs))
 
@@ -182,7 +182,7 @@ class Catalog(Facade[AsyncioCallers, R_co]):
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> Reply[T]:
-        """Read with Consul's options: stale, cached, or waiting until the index has risen."""
+        """Run a query with Consul's read options: stale, cached or blocking."""
         return await self.callers.run(
             lambda: self.inner.query(options, query, *args, **kwargs), writes=False
         )
@@ -194,21 +194,24 @@ class Catalog(Facade[AsyncioCallers, R_co]):
     def keep(
         self, command: KeepCommand[T], row: T, *, exclusive: bool = False
     ) -> AbstractAsyncContextManager[KeptRow[T]]:
-        """Write a row of a `KeptTable`, renew it while the block runs, and remove it at the end.
+        """Hold an ephemeral row in a `KeptTable` for the duration of the block.
 
         async with catalog.keep(Gpus.offer, Worker("w1", "h100")) as kept:
             await serve()
 
-        The command gets the row and a `Holder`, and passes both to `KeptTable.hold`. The block
-        begins when it has done so; until then it waits, and logs why. It outlasts any outage, and
-        writes the row again if that is gone; `kept.lost` says whether it may be. Blocks with the
-        same key share the row, as the workers of a web server do: each writes it at its start, and
-        the last one removes it.
+        `command` receives the row and a `Holder`, and must pass both to `KeptTable.hold`. Entering
+        the block waits until it has done so, and logs the reason for any delay. The row is renewed
+        while the block runs, and removed on exit.
 
-        With `exclusive`, the block waits until no other has the key, and ends if the row is lost.
+        The block survives any outage, and rewrites the row if it has disappeared. `kept.lost` says
+        whether the row may be missing. Blocks with the same key, such as a web server's workers,
+        share the row: each writes it on entry, and the last to exit removes it.
+
+        With `exclusive`, the block waits until no other block holds the key, and is cancelled if
+        the row is lost.
 
         Raises:
-            Refused: the command has refused the row.
+            Refused: the command refused the row.
             RowLost: an exclusive block was cancelled, because its row may be gone.
 
         """

@@ -116,13 +116,12 @@ class Agent(AgentProperties[ThreadCallers]):
     def join(self, seeds: Sequence[Seed]) -> int:
         """Join the cluster through these seeds; return how many of them answered.
 
-        Returns soon after the first answer: others are contacted in the background. The agent keeps
-        the seeds, and tries them again when it loses contact with the members there. If they lead
-        only to the agent itself, it returns 0.
+        Returns soon after the first seed answers, and contacts the rest in the background. The
+        agent remembers the seeds and retries them if it loses contact with the members there. If
+        the seeds lead only to the agent itself, the result is 0.
 
-        Raises :class:`~rumor.JoinFailed` if none answered,
-        :class:`~rumor.ConfigError` for something that is not a seed, and
-        :class:`~rumor.AgentClosed` after :meth:`leave`.
+        Raises :class:`~rumor.JoinFailed` if none answered, :class:`~rumor.ConfigError` for an
+        invalid seed, and :class:`~rumor.AgentClosed` after :meth:`leave`.
         """
         seeds = adapted(seeds, in_thread)
         return self.callers.run(lambda: self.inner.join(seeds))

@@ -1,1 +1,1 @@
-"""The code for a program that uses a registry: subscriptions, locks and registered services."""
+"""Client-side code: subscriptions, locks and service registrations."""

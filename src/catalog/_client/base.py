@@ -1,4 +1,4 @@
-"""The calls that every registry has, for an agent in this process and for one in another process.
+"""The calls common to every registry, for both in-process and remote agents.
 
 worker = await catalog.do(Gpus.claim, "h100", job="train")
 workers = await catalog.read(Gpus.free, "h100")
@@ -46,7 +46,7 @@ class AgentAccess(Protocol):
 
 
 class BaseCatalog:
-    """Calls the methods of a registry's replicated class, and those that its agent offers.
+    """Calls methods of a registry's replicated class, and methods offered by its agent.
 
     Calls raise `Unavailable`, or a subclass of it, when nothing was done and a retry is safe, and
     `Indeterminate` when a write may or may not have happened; see `catalog.errors`.
@@ -57,7 +57,7 @@ class BaseCatalog:
         self.nursery, self.random, self.is_remote = access.nursery, access.random, access.is_remote
 
     def at(self, datacenter: str) -> Self:
-        """Return the registry of another data centre, with the same methods.
+        """Return a handle with the same methods for another data centre's registry.
 
         Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
         raise `NoPath` if no server there is known or can be reached.
@@ -69,7 +69,7 @@ class BaseCatalog:
         return other
 
     def with_token(self, secret: str) -> Self:
-        """Return the same registry for the holder of an access token.
+        """Return a handle for the same registry that makes its calls with this access token.
 
         See docs/registries/access-control.md.
         """
@@ -82,31 +82,31 @@ class BaseCatalog:
     ) -> T:
         """Apply a command of the registry, or of one of its parts, exactly once; return its result.
 
-        If the caller is cancelled, the command is applied at most once, possibly later. The errors
-        are those of `quorum.Client.do`.
+        If the caller is cancelled, the command is applied at most once, possibly later. Raises the
+        same errors as `quorum.Client.do`.
         """
         return await self._servers.do(command, *args, **kwargs)
 
     async def read(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Return the result of a method that changes nothing. It has all earlier writes."""
+        """Run a query and return its result. The read is linearizable."""
         return await self._servers.read(query, *args, **kwargs)
 
     async def look(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Like `read`, but stale: any server answers at once, also without a leader."""
+        """Run a query as a stale read: any server answers immediately, even without a leader."""
         result, _age = await self._servers.look_with_age(query, *args, **kwargs)
         return result
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> Results[T]:
-        """Iterate over the results of `read`: the present one, and each later one that differs.
+        """Iterate over a query's results: the current result, then each one that differs.
 
-        Of several quick changes only the last may be seen. While no server answers, the iterator
-        waits, and its `connected` is false.
+        Rapid changes may be coalesced. While no server responds, the iterator waits and its
+        `connected` attribute is false.
         """
         return self._servers.watch(query, *args, **kwargs)
 
@@ -118,28 +118,31 @@ class BaseCatalog:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> Reply[T]:
-        """Read with Consul's options: stale, cached, or waiting until the index has risen."""
+        """Run a query with Consul's read options: stale, cached or blocking."""
         return await self._servers.query(options, query, *args, **kwargs)
 
     @asynccontextmanager
     async def keep(
         self, command: KeepCommand[T], row: T, *, exclusive: bool = False
     ) -> AsyncIterator[KeptRow[T]]:
-        """Write a row of a `KeptTable`, renew it while the block runs, and remove it at the end.
+        """Hold an ephemeral row in a `KeptTable` for the duration of the block.
 
         async with catalog.keep(Gpus.offer, Worker("w1", "h100")) as kept:
             await serve()
 
-        The command gets the row and a `Holder`, and passes both to `KeptTable.hold`. The block
-        begins when it has done so; until then it waits, and logs why. It outlasts any outage, and
-        writes the row again if that is gone; `kept.lost` says whether it may be. Blocks with the
-        same key share the row, as the workers of a web server do: each writes it at its start, and
-        the last one removes it.
+        `command` receives the row and a `Holder`, and must pass both to `KeptTable.hold`. Entering
+        the block waits until it has done so, and logs the reason for any delay. The row is renewed
+        while the block runs, and removed on exit.
 
-        With `exclusive`, the block waits until no other has the key, and ends if the row is lost.
+        The block survives any outage, and rewrites the row if it has disappeared. `kept.lost` says
+        whether the row may be missing. Blocks with the same key, such as a web server's workers,
+        share the row: each writes it on entry, and the last to exit removes it.
+
+        With `exclusive`, the block waits until no other block holds the key, and is cancelled if
+        the row is lost.
 
         Raises:
-            Refused: the command has refused the row.
+            Refused: the command refused the row.
             RowLost: an exclusive block was cancelled, because its row may be gone.
 
         """
@@ -157,14 +160,16 @@ class BaseCatalog:
         return result
 
     async def backup(self, path: str | Path) -> int:
-        """Save the registry to a file on this machine; return the index of its last log entry.
+        """Back up the registry to a local file, and return the index of its last log entry.
 
-        The file has all writes that were acknowledged before this call, and all secrets, so only
-        its owner may read it. `quorum backup restore` starts a cluster from it. It replaces an
-        existing file only when it is complete. Raises `OSError`, and the errors of a read.
+        The backup contains every write acknowledged before the call. It also contains all secrets,
+        so only its owner can read it. An existing file is replaced only once the new one is
+        complete. Use `quorum backup restore` to start a cluster from it. May raise `OSError` or any
+        error that a read raises.
 
         Raises:
-            FileExistsError: the file is the backup of another cluster; the new one is beside it.
+            FileExistsError: the file is another cluster's backup. The new backup is saved next to
+                it.
 
         """
         return await self._servers.backup(path)

@@ -1,7 +1,7 @@
-"""The side of the process in `keep`; `catalog._registry.kept` has that of the servers.
+"""The client side of `keep`. The server side is in `catalog._registry.kept`.
 
-A block counts its row as lost a little before it can expire; see `catalog._client.renewal`. An
-exclusive block then ends. Any other goes on renewing, and writes its row again if that is gone.
+A block treats its row as lost shortly before it can expire; see `catalog._client.renewal`. An
+exclusive block is then cancelled. Any other block keeps renewing, and rewrites the row if needed.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ ENDED: Final = "its block or its connection has ended"
 
 
 class KeptRow(Generic[Row]):
-    """A row that this program holds; `keep` gives it to its block."""
+    """An ephemeral row held by this program, as yielded by `keep`."""
 
     def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
         self.key = ""
@@ -86,15 +86,15 @@ class KeptRow(Generic[Row]):
             raise RowLost(lost)
 
     async def wait_lost(self) -> None:
-        """Wait until the row is lost for good. This suits a block that has nothing else to do."""
+        """Wait until the row is permanently lost. Useful in a block with nothing else to do."""
         await self._block_ended.wait()
 
     async def put(self, row: Row) -> None:
-        """Replace the row, with the block's command. Raises the errors of `do`.
+        """Replace the row using the block's command. Raises the same errors as `do`.
 
         Raises:
-            RowLost: the row is `lost` at present, and was not changed.
-            ValueError: the new row has another key.
+            RowLost: the row is currently `lost` and was not changed.
+            ValueError: the new row has a different key.
 
         """
         self.check()

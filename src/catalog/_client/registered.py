@@ -1,8 +1,8 @@
-"""The program's end of a registration that lasts as long as a block; see `Catalog.registered`.
+"""The client side of a block-scoped registration; see `Catalog.registered`.
 
-The program is an *owner* of the service (`Claim.owner`). It keeps a call of `Registrar.hold` open,
-by whose end the agent learns that the program has ended. If that call fails, the agent may have
-restarted, so the program registers again.
+The program is an *owner* of the service (`Claim.owner`). It keeps a `Registrar.hold` call open, so
+that the agent notices when the program exits. If that call fails, the agent may have restarted, so
+the program registers again.
 """
 
 from __future__ import annotations

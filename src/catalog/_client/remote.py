@@ -1,12 +1,12 @@
-"""The way to an agent in another process, and to its servers, without being a member.
+"""Routing from a non-member client to a remote agent and its servers.
 
 Registrations and heartbeats concern one agent, the client's *home*: the first given address that
 answers. A service without an address is listed at that agent's address, so it ties the home to the
 first given host.
 
-Calls that any agent can answer go to the given addresses in a random order, so that clients
-spread, and then to the servers. Commands and queries go to a server, directly or through an agent.
-The client stays with the cluster that it has reached first (`catalog._rpc.identity`).
+Calls that any agent can answer go to the given addresses in a random order, to spread the load, and
+then to the servers. Commands and queries go to a server, directly or through an agent. The client
+stays with the cluster that it reaches first (`catalog._rpc.identity`).
 """
 
 from __future__ import annotations

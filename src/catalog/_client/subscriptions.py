@@ -1,14 +1,13 @@
-"""Subscriptions: the current state first, then each change, also across outages.
+"""Subscriptions: the current state first, then each change, even across outages.
 
-A subscription is a loop of blocking reads, and finds the changes by comparing each result with the
-one before. So of several quick changes of one row it reports only their total effect. After an
-error it asks again, and any server can continue.
+A subscription is a loop of blocking queries that compares each result with the previous one, so
+rapid changes to a row are coalesced. After an error it retries, and can resume on any server.
 
-While all is well, one read waits for minutes, because it would end at once in an outage (see
-`Following`). During and after an outage, and at an agent of 0.6, short reads prove the contact.
+Normally a query blocks for minutes, because an outage would end it immediately (see `Following`).
+During and after an outage, and against a 0.6 agent, short queries confirm connectivity.
 
-If the reader is slow, changes wait up to a limit. Beyond that they are dropped, and the reader gets
-the whole state again.
+Changes for a slow reader are buffered up to a limit. Beyond it they are dropped, and the reader
+receives the full state again.
 """
 
 from __future__ import annotations
@@ -120,7 +119,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
     @property
     @abstractmethod
     def view(self) -> V:
-        """The last known state; empty before the first answer. It never goes back in time."""
+        """The last known state, empty before the first response. It never moves backwards."""
 
     @abstractmethod
     async def _fetch(self, options: ReadOptions) -> Reply[tuple[Row, ...]]:
@@ -140,9 +139,9 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
 
     @property
     def age(self) -> float:
-        """Seconds since `view` was last known to be current; `inf` before the first answer.
+        """Seconds since `view` was last known to be current; `inf` before the first response.
 
-        While nothing changes it stays at about 4 s, which is the time to notice an outage.
+        While nothing changes it stays at about 4 s, which is the time it takes to detect an outage.
         """
         return trio.current_time() - self._current_at(self._heard_at())
 
@@ -286,8 +285,9 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
 class Subscription(BaseSubscription[Instance, View, Change]):
     """An asynchronous iterator over one service: a `View`, then each `Change` in order.
 
-    A later `View` replaces everything before it: the reader was too slow, or the cluster is a new
-    one. Views and changes include unhealthy instances; `view.select(healthy=True)` leaves them out.
+    A later `View` replaces everything before it. This happens if the reader falls behind or the
+    cluster is replaced. Views and changes include unhealthy instances; `view.select(healthy=True)`
+    leaves them out.
     """
 
     def __init__(
@@ -308,11 +308,11 @@ class Subscription(BaseSubscription[Instance, View, Change]):
 
     @property
     def view(self) -> View:
-        """The last known instances; empty before the first answer. It never goes back in time."""
+        """The last known instances, empty before the first response. It never moves backwards."""
         return self.lookup(healthy=False)
 
     def lookup(self, *, healthy: bool = True, tag: str | None = None) -> View:
-        """Return the instances of `view` that are healthy, or have a tag; the result is cached."""
+        """Return `view` filtered by health or tag. The result is cached."""
         view = self._views.get((healthy, tag))
         if view is None:
             view = View(self.index, self.name, self._rows).select(healthy=healthy, tag=tag)

@@ -179,7 +179,7 @@ class AgentConfig:
     and only one needs to respond; see docs/registries/discovery.md."""
     retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
     """How long to retry joining before start-up fails, in seconds; 0 means a single attempt. Unlike
-    in Consul, the addresses go in `join`."""
+    in Consul, the addresses belong in `join`."""
     bootstrap_expect: int = field(default=0, kw_only=True)
     """The number of servers that bootstrap the cluster together: 1, or preferably 3 or 5. It must
     be the same on all of them. Servers that have data ignore it. A server that finds an existing

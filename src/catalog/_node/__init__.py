@@ -1,1 +1,1 @@
-"""A node of a registry: its components, how it is opened, and the methods that it offers."""
+"""A registry node: its components, its start-up, and the methods that it offers."""

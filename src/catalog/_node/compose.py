@@ -1,7 +1,7 @@
-"""The composition of a node, given a network and a disk; the clock is trio's.
+"""Assembles a node from a network and a disk, using trio's clock.
 
-`open_catalog` passes sockets and files. `catalog.testing` passes models of them, and so runs
-the same composition.
+`open_catalog` passes sockets and files. `catalog.testing` passes simulated ones, so tests run the
+same code.
 """
 
 from __future__ import annotations

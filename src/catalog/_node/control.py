@@ -1,4 +1,4 @@
-"""The methods that an agent offers about its own life, and about its way to the servers."""
+"""Agent methods for lifecycle, metrics and server discovery."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RESPONSE_SECONDS: Final = 0.5
 
 
 class AgentControl:
-    """Stops, reloads and measures an agent: `await catalog.call(AgentControl.leave)`."""
+    """Stops, reloads and monitors an agent: `await catalog.call(AgentControl.leave)`."""
 
     def __init__(self, node: RunningNode, reload: Reloader | None) -> None:
         self._node, self._reload = node, reload
@@ -45,7 +45,7 @@ class AgentControl:
     @offered()
     @needs(Need("agent", WRITE))
     async def reload(self, _caller: Caller) -> tuple[str, ...]:
-        """Read the configuration file again; return what has changed, one line for each."""
+        """Reload the configuration file, and return one line per change."""
         if self._reload is None:
             raise ValueError("this agent has no configuration file that it could reload")
         try:
@@ -68,5 +68,5 @@ class AgentControl:
 
     @offered(to_anyone=True)
     async def servers(self, _caller: Caller) -> tuple[str, ...]:
-        """Return the addresses of the living servers, or raise `ServersNeeded`."""
+        """Return the addresses of the live servers, or raise `ServersNeeded`."""
         return self._node.server_addresses()

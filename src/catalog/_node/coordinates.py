@@ -1,8 +1,8 @@
 """Writes the network coordinate of this node to the catalog.
 
-The time between two updates grows with the number of agents, so that all of them together stay
-below a rate, as in Consul. Each measurement moves a coordinate a little, and each update costs
-every server a sync. So only large moves are sent at once, and the pauses between small ones double.
+As in Consul, the update interval grows with the number of agents to cap the cluster-wide rate.
+Every measurement moves a coordinate slightly, and every update costs each server an fsync. Only
+large moves are therefore sent immediately; small ones back off exponentially.
 """
 
 from __future__ import annotations

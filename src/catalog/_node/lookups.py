@@ -1,11 +1,11 @@
-"""Reads of services and nodes at an agent, with the instances of both kinds of replication.
+"""Agent-side service and node reads, which merge Raft and gossip instances.
 
 The index of a result is the sum of the servers' index and this agent's gossip index, so it changes
 with either part. A read that concerns no gossip instance is the servers' answer, unchanged.
 
-While the servers do not answer, the lookup of a gossip service has the Raft instances of its last
-answer, or else it is `partial`. Lookups without any instance fail, and so do lists, because a load
-balancer would drop everything that they lack.
+While the servers do not answer, a lookup of a gossip service reuses the Raft instances from the
+last response, or else it is `partial`. Lookups without any instance fail, and so do lists, because
+a load balancer would drop everything that they lack.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Shared(NamedTuple):
 class Lookups:
     """The reads of services, nodes and checks that an agent offers.
 
-    Each returns a `Reply`, and has some of these arguments:
+    Each method returns a `Reply` and takes some of these arguments:
 
     * `options` say how current the result must be, and whether the read waits for a change.
     * `near` names a node: the results nearest to it come first.
@@ -147,7 +147,10 @@ class Lookups:
         node_meta: Mapping[str, str] | None = None,
         replication: str = "",
     ) -> Reply[tuple[NodeView, ...]]:
-        """Return all nodes, by name. Without their instances, changes of those end no wait."""
+        """Return all nodes, sorted by name.
+
+        Without `instances`, changes to instances do not wake a blocking query.
+        """
         arguments = ("instances", instances), ("near", near), _pairs(node_meta)
         read = Read(Services.nodes, arguments, EVERYTHING, caller.token, replication)
         return await self._read(read, options)
@@ -174,7 +177,7 @@ class Lookups:
         node_meta: Mapping[str, str] | None = None,
         replication: str = "",
     ) -> Reply[tuple[NodeCheck, ...]]:
-        """Return all checks with a status, by node and ID; `None`: with any status."""
+        """Return the checks with a status (any, if `None`), sorted by node and ID."""
         arguments = ("status", status), ("near", near), _pairs(node_meta)
         read = Read(Services.checks, arguments, EVERYTHING, caller.token, replication)
         return await self._read(read, options)
@@ -184,7 +187,7 @@ class Lookups:
     async def gossip_services(self, caller: Caller) -> tuple[str, ...] | None:
         """Return the services that have or had gossip instances, in lower case.
 
-        `None` stands for all services: there are no servers.
+        In a serverless cluster the result is `None`, which means all services.
         """
         if self.view.restoring is not None:
             await self.view.restoring.wait()

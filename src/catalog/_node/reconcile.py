@@ -1,7 +1,7 @@
 """Reconciliation: the commands that make the catalog agree with gossip about the nodes.
 
-Gossip knows first which nodes are alive; the catalog is what clients read. So the leader writes
-what gossip knows, after each gossip event and at intervals, by Consul's rules:
+Gossip knows first which nodes are alive; the catalog is what clients read. The leader therefore
+writes what gossip knows, after each gossip event and at intervals, by Consul's rules:
 
 * alive: the node is registered with its metadata, and its health is passing; a server is also an
   instance of the service `consul`, by which Consul's tools find the servers;
@@ -10,7 +10,7 @@ what gossip knows, after each gossip event and at intervals, by Consul's rules:
 * a node without gossip health was registered from outside, and is left alone;
 * the leader never deregisters itself nor declares itself failed.
 
-Nothing is written where the catalog is right already, so a quiet cluster causes no log entries.
+Nothing is written where the catalog is already correct, so a quiet cluster causes no log entries.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The reconciler: while this server leads, it writes to the catalog what gossip knows of the nodes.
+"""The reconciler, which runs on the leader and writes gossip's view of nodes to the catalog.
 
 `catalog._node.reconcile` decides what to write.
 """

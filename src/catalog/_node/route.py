@@ -1,7 +1,7 @@
-"""An agent's way to the servers of its own data centre.
+"""Routing from an agent to the servers in its own data centre.
 
-A server uses its replica. While that is behind, or does not run, it is a client of the other
-servers, like any other agent.
+A server uses its own replica. While the replica is lagging or not running, the server acts as a
+client of the other servers, like any other agent.
 """
 
 from __future__ import annotations

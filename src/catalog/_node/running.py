@@ -1,4 +1,4 @@
-"""A running node: it makes the components of an agent, connects them, and runs their tasks.
+"""A running node, which creates an agent's components, wires them up and runs their tasks.
 
     a method of the replicated class  → `servers` → the replica here, or a client of quorum
     a method that an agent offers     → `answer`  → access control → the component that has it
@@ -76,7 +76,7 @@ class NodeOptions:
 
 
 class RunningNode:
-    """A member of the cluster in this process; `Agent.node`."""
+    """An in-process cluster member, available as `Agent.node`."""
 
     is_remote = False
 
@@ -184,7 +184,7 @@ class RunningNode:
 
     @property
     def raft(self) -> quorum.Server | None:
-        """The Raft server of this node, once it runs."""
+        """This node's Raft server, or `None` if it is not running one."""
         return None if self.server is None else self.server.raft
 
     async def wait_server(self) -> RunningServer:
@@ -195,15 +195,15 @@ class RunningNode:
         return self.server
 
     def default_token(self) -> str:
-        """Return the secret for the calls of users who present none."""
+        """Return the token secret for calls that do not present one."""
         return self.access.tokens.default
 
     def own_servers(self) -> Servers:
-        """Return the servers for the agent's own work, with the token that it has for that now."""
+        """Return a `Servers` handle that uses the agent's current token."""
         return self.servers.with_token(self.access.own_token)
 
     async def answer(self, call: AgentCall) -> Any:
-        """Answer a call of this process. Even one that never waits lets other tasks run."""
+        """Answer an in-process call. Always yields to other tasks, even if it need not wait."""
         await trio.lowlevel.checkpoint_if_cancelled()
         task = trio.lowlevel.current_task()
         task.custom_sleep_data = NOT_WAITED
@@ -214,7 +214,7 @@ class RunningNode:
                 await trio.lowlevel.cancel_shielded_checkpoint()
 
     async def leave_cluster(self) -> None:
-        """Remove this node's services, transfer the leadership, and tell the others."""
+        """Remove this node's services, transfer leadership and notify the cluster."""
         is_voter = self.server is not None
         if self.registrar is not None:
             with trio.move_on_after(LEAVE_SECONDS_MAX):
@@ -226,7 +226,7 @@ class RunningNode:
                 await self.pool.gossip.leave()
 
     async def hand_over(self) -> None:
-        """Transfer the leadership to another server, if this one leads."""
+        """Transfer leadership if this server is the leader."""
         if (autopilot := self.membership.operator.autopilot) is not None:
             with trio.move_on_after(LEAVE_SECONDS_MAX):
                 await autopilot.hand_over()
@@ -236,7 +236,7 @@ class RunningNode:
         return None if self._options.trust is None else self._options.trust.check_own()
 
     def statistics(self) -> NodeStatistics:
-        """Return numbers for monitoring. Any thread may call this, such as that of a scraper."""
+        """Return monitoring statistics. This method is thread-safe."""
         if not trio.lowlevel.in_trio_run():
             return trio.from_thread.run_sync(self.statistics, trio_token=self._trio_token)
         gauges = [Gauge(EXPIRY_METRIC, EXPIRY_HELP, *one) for one in self.certificates.samples()]

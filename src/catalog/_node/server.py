@@ -70,12 +70,12 @@ class RunningServer:
 
     @property
     def was_current(self) -> bool:
-        """False if the replica has not caught up since its start, or has a wrong state."""
+        """False if the replica has not caught up since it started, or its state is incorrect."""
         return self._current_at > -inf
 
     @property
     def knows_all_members(self) -> bool:
-        """False in the server's first minute, in which gossip may lack members that are alive."""
+        """False during the server's first minute, when gossip may not know all live members."""
         return self._clock.current_time() - self._started >= GRACE_SECONDS
 
     def begin_serving(self) -> None:
@@ -83,7 +83,7 @@ class RunningServer:
         self.is_serving = True
 
     def problem(self) -> str:
-        """Return why this server cannot answer; empty if it knows no reason."""
+        """Return why this server cannot answer, or an empty string if no problem is known."""
         if self.raft.leader is None or self.is_behind:
             return self.autopilot.outage()
         return self.why_not_serving()
@@ -93,7 +93,7 @@ class RunningServer:
         return "" if self.is_serving else "this server is still turning on access control"
 
     async def serve_client(self, stream: trio.abc.Stream) -> None:
-        """Serve a client of quorum, until it or this server has ended, or until cancelled."""
+        """Serve a `quorum` client until either side closes or the task is cancelled."""
         scope, ended = trio.CancelScope(), trio.Event()
 
         async def serve() -> None:
@@ -118,13 +118,13 @@ class RunningServer:
         *,
         wait_change: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """Repeat some work while this server leads, until cancelled.
+        """Run `work` repeatedly whenever this server is the leader, until cancelled.
 
         Args:
-            work: returns the seconds until it is due again; `None`: only after a change. It also
-                runs after each election, once the replica has all earlier writes, and it is
-                cancelled when the leadership ends. After an error it is repeated.
-            wait_change: waits for a change that makes the work due; by default, of the members.
+            work: returns the seconds until its next run, or `None` to wait for a change. It also
+                runs after each election, once the replica has caught up. It is cancelled if
+                leadership is lost, and retried after an error.
+            wait_change: waits for a change that triggers the work; by default a membership change.
 
         """
         wait_change = wait_change or self._agents.wait_change
@@ -132,7 +132,7 @@ class RunningServer:
         await repeat_while_leading(self.raft, survive, wait_change=wait_change)
 
     def repeat_work(self) -> None:
-        """Make the leader's work due, as a change of the members does."""
+        """Trigger the leader's work, as a membership change does."""
         self._agents.wake()
 
     async def _notice_lag(self) -> None:

@@ -1,4 +1,4 @@
-"""The read with which a subscription waits at its agent for the next change of a service."""
+"""The blocking query that a subscription makes to its agent to await a service's next change."""
 
 from __future__ import annotations
 

@@ -5,5 +5,6 @@
     calls       what a method knows of its own call: the caller, the moment and the other parts
     indexes     the index of the last change of each topic, for blocking queries
 
-Each part is a class with tables, commands and queries. It knows no network and no clock.
+Each part is a class with tables, commands and queries. It has no access to the network or the
+clock.
 """

@@ -1,4 +1,4 @@
-"""The base class of all registries: it has the tokens, and checks each caller by them."""
+"""The base class of all registries, which stores tokens and authorizes each caller."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from quorum.batteries import Table
 
 @define
 class BaseRegistry(quorum.Guarded):
-    """A registry without services or keys. Derive from it, and add the parts that you want.
+    """A registry without services or keys. Subclass it and add the parts you need.
 
-    A method of the class, or of one of its parts, declares with `needs` who may call it.
+    Use `needs` to declare who may call each method of the class or its parts.
     """
 
     __served_by__ = "python -m catalog serve"

@@ -24,14 +24,14 @@ _DEPTH: Final = ContextVar("depth", default=0)
 
 @frozen
 class Reply(quorum.Immutable, Generic[T_co]):
-    """The result of a query that can block. Readers share it, so do not change its value."""
+    """The result of a blocking query. Readers share it, so do not mutate its value."""
 
     value: T_co
     index: int
-    """Send the read again with `after=index` to wait for a change. It can be lower than an earlier
-    one if a stale read reaches a lagging server, or if the cluster was rebuilt from scratch."""
+    """The index to pass as `after` to wait for the next change. It can go backwards if a stale read
+    reaches a lagging server, or if the cluster was rebuilt from scratch."""
     age: float = 0.0
-    """Seconds since the value was last known to be current; 0: it is current."""
+    """Seconds since the value was last known to be current, or 0 if it is current."""
     known_leader: bool = True
     """True if the server was in contact with a leader."""
     cached: bool = False
@@ -39,7 +39,7 @@ class Reply(quorum.Immutable, Generic[T_co]):
     filtered: bool = False
     """True if the caller's token may not read the whole result."""
     partial: bool = False
-    """True if the agent could not ask all sources, so that the result may lack values."""
+    """True if the agent could not query every source, so the result may be incomplete."""
 
     def visible_to(self, caller: Caller) -> Reply[T_co]:
         """See `Caller.visible`."""
@@ -55,7 +55,7 @@ def registry() -> Any:
 
 
 def caller() -> Caller:
-    """Return the permissions of the running call. In a command they are equal on all servers."""
+    """Return the current caller's permissions. In a command they are the same on all servers."""
     call = quorum.current_call()
     found: Caller = call.root.tokens._permissions_of(call.caller)  # noqa: SLF001 - hidden from clients
     return found
@@ -64,7 +64,8 @@ def caller() -> Caller:
 def now() -> quorum.Moment:
     """Return the index and the cluster time of the running command.
 
-    A unit test gets `quorum.NOW`. So does a query, in which reading its fields raises TypeError.
+    In a unit test or a query, this returns `quorum.NOW`. Reading its fields in a query raises
+    `TypeError`.
     """
     call = _call_unless_tested()
     return call.at if call is not None and call.is_command else quorum.NOW
@@ -92,11 +93,11 @@ def reply(value: T, index: int) -> Reply[T]:
 
 
 def announce(event: str, *details: object) -> None:
-    """Call the method `_on_EVENT` of each part that has one, and then that of the registry.
+    """Call `_on_EVENT` on each part that defines it, and then on the registry.
 
-    So a part learns of the end of a session or a node within the same command, and the part that
-    announces it need not know the others. A part that an upgrade adds reacts only once all servers
-    have it.
+    This lets a part react to the removal of a session or node within the same command, without the
+    announcing part knowing about it. A part added by an upgrade reacts only once all servers have
+    it.
     """
     call, depth = _call_unless_tested(), _DEPTH.get()
     if call is None:
@@ -127,7 +128,7 @@ def check_reactions(whole: Any) -> None:
 
 
 def written(new: T, old: Any) -> T:
-    """Return a row with the indexes that it gets in place of `old`, which may be `None`."""
+    """Return `new` with its indexes set for replacing `old`, which may be `None`."""
     index = now().index
     created = index if old is None else old.create_index
     return evolve_unchecked(new, create_index=created, modify_index=index)

@@ -35,7 +35,7 @@ def floats(value: Iterable[float]) -> tuple[float, ...]:
 
 @frozen
 class Coordinate:
-    """The network coordinate of a node (Vivaldi), which predicts round trip times; in seconds."""
+    """A node's Vivaldi network coordinate, in seconds, which predicts round-trip times."""
 
     node: str = field(validator=check_name)
     vector: tuple[float, ...] = field(converter=floats, validator=check_numbers)
@@ -46,13 +46,13 @@ class Coordinate:
 
     @classmethod
     def of(cls, node: str, point: rumor.Coordinate) -> Coordinate:
-        """Return a coordinate of gossip as that of a node."""
+        """Convert a gossip coordinate to a node coordinate."""
         return cls(node, point.vector, point.error, point.adjustment, point.height)
 
     def distance(self, other: Coordinate) -> float:
         """Estimate the round-trip time between two nodes in seconds.
 
-        `inf` if their coordinates cannot be compared: they have different segments or dimensions.
+        Returns `inf` if the coordinates have different segments or dimensions.
         """
         if self.node == other.node:
             return 0.0
@@ -69,7 +69,7 @@ class Coordinate:
 
 @define
 class Coordinates:
-    """The part of a registry that has the coordinate of each node. It needs the part `services`."""
+    """The registry part that stores node coordinates. Requires the `services` part."""
 
     rows: Table[str, Coordinate] = Factory(Table)
 
@@ -79,7 +79,7 @@ class Coordinates:
 
     @needs(_needs_to_find)
     def find(self, node: str = "") -> Reply[tuple[Coordinate, ...]]:
-        """Return the coordinates of all nodes, sorted by name, or that of one node."""
+        """Return the coordinates of one node, or of all nodes sorted by name."""
         if not node:
             return reply(tuple(self.rows.scan().values()), index_of(TOPIC))
         found = self.rows.get(registry().services._spelling(node))  # noqa: SLF001 - hidden from clients
@@ -91,7 +91,7 @@ class Coordinates:
     @needs(_needs_to_update)
     @quorum.command
     def update(self, coordinates: tuple[Coordinate, ...]) -> int:
-        """Store the coordinates of nodes; unknown nodes are left out. Return the index."""
+        """Store node coordinates, skipping unknown nodes. Return the log index."""
         if not 0 < (count := len(coordinates)) <= COORDINATES_MAX:
             raise ValueError(f"a command has 1 to {COORDINATES_MAX} coordinates, not {count}")
         for one in coordinates:
@@ -108,8 +108,8 @@ class Coordinates:
 def nearest_first(found: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
     """Sort values by the distance of their nodes from the node `near`, in a query or a command.
 
-    Nodes without a coordinate come last, in their order. Coordinates change all the time, so they
-    are not meant to move the index of a result.
+    Nodes without a coordinate come last, in their original order. Coordinates change constantly, so
+    they should not advance a result's index.
     """
     part: Coordinates | None = getattr(registry(), "coordinates", None) if near else None
     if part is None or (here := part.rows.get(near)) is None:

@@ -1,8 +1,8 @@
-"""The index of the last change of each topic, such as one service or one folder of keys.
+"""The last-modified index of each topic, such as a service or a key prefix.
 
-A blocking query returns when the index of its result has risen. A row has its own `modify_index`,
-but a result can also change because a row has gone. So commands note each topic that they change,
-and queries return the index of their topic:
+A blocking query returns when the index of its result increases. A row has its own `modify_index`,
+but a result can also change because a row was deleted. Commands therefore record each topic that
+they change, and queries return the index of their topic:
 
     note_change("service/web")          # in a command
     reply(instances, index_of("service/web"))   # in a query
@@ -30,12 +30,12 @@ ANYTHING: Final = ""
 
 @define
 class Indexes:
-    """The part of a registry that has the indexes of topics."""
+    """The registry part that stores each topic's index."""
 
     changed: Table[str, int] = Factory(Table)
     ended: Table[int, int] = Factory(Table)
     floors: Table[str, int] = Factory(Table)
-    """Has the index of the last recovery, below which no reply is."""
+    """The index of the last recovery, which is a lower bound for every reply's index."""
 
     @needs()
     def latest(self) -> int:
@@ -44,7 +44,7 @@ class Indexes:
 
     @needs()
     def is_unknown(self, index: int) -> bool:
-        """Return true if no command has had this index. One that changes nothing has one, too."""
+        """Return true if no command has had this index. Even a no-op command has an index."""
         return index > max(quorum.current_call().last_index, self.latest())
 
     def _after_recovery(self, at: quorum.Moment) -> None:
@@ -70,7 +70,7 @@ def note_end(topic: str) -> None:
 
 
 def index_of(topic: str) -> int:
-    """Return the index of a topic's last change. It never decreases, also if the topic ends."""
+    """Return the index of a topic's last change. It never decreases, even if it is removed."""
     indexes: Indexes = registry().indexes
     index = indexes.changed.get(topic) or indexes.ended.get(_grave_of(topic)) or 1
     return max(index, indexes.floors.get("recovery") or 1)

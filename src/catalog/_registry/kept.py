@@ -1,4 +1,4 @@
-"""Rows that end with their process; `catalog._client.keep` is the side of that process.
+"""Ephemeral rows, which expire with their process. The client side is `catalog._client.keep`.
 
     @define
     class Gpus(BaseRegistry):
@@ -10,9 +10,9 @@
 
     async with catalog.keep(Gpus.offer, Worker("w1", "h100")): ...
 
-Each block has a *hold* on its row, which ends with the block, or when it is not renewed. A row is
-removed with its last hold. The writes of others renew nothing, or else they would keep the row of a
-dead process alive.
+Each block has a *hold* on its row, which is released when the block exits, or expires if it is not
+renewed. A row is removed with its last hold. Writes by others do not renew a hold, because they
+would keep a dead process's row alive.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ NOT_HELD: Final = "not held"
 
 @frozen
 class Holder:
-    """A block of `keep`. Your command gets it after the row, and passes it to `KeptTable.hold`."""
+    """Identifies a `keep` block. Your command takes it after the row, for `KeptTable.hold`."""
 
     id: str
     """A random secret, which is required to renew and to release the hold."""
@@ -48,7 +48,8 @@ class Holder:
     attempt: int = 0
     """Counts the block's writes, so that a delayed one cannot undo a later one."""
     begins: bool = True
-    """False if the block believes that it has its hold. It must learn if that is not so."""
+    """False if the block believes it already has a hold, in which case it must be told if it does
+    not."""
 
 
 @frozen
@@ -77,17 +78,17 @@ class RowHeld(Refused):
 
 @define
 class KeptTable(quorum.lowlevel.Expiring, Mapping[str, Row], Generic[Row]):
-    """A mapping of immutable rows by string keys. Each row is removed unless it is renewed.
+    """A table of ephemeral rows: immutable values, keyed by string, that expire unless renewed.
 
-    It has all reading methods of a `Table`. In a unit test without a server, the time is 0, and no
+    It supports all read methods of `Table`. In a unit test without a server, the time is 0, and no
     reactions run.
 
-    To react to each removal within the same command, also after an expiry or the end of a block,
+    To react to each removal within the same command, including on expiry or when a block exits,
     give the registry or one of its parts a method `_on_row_removed(self, table, row)`.
     """
 
     rows: Table[str, Row] = Factory(Table)
-    """For reading only."""
+    """The underlying table. Treat it as read-only."""
     holds: Table[str, Hold] = Factory(Table)
     timers: Timers = Factory(Timers)
 
@@ -179,10 +180,10 @@ class KeptTable(quorum.lowlevel.Expiring, Mapping[str, Row], Generic[Row]):
         self.timers.start_lease(holder.id, ttl)
 
     def put(self, key: str, row: Row, *, ttl: float | None = None) -> None:
-        """Change a row without extending its life; raise `Refused` if it is gone.
+        """Update a row without renewing it. Raises `Refused` if the row no longer exists.
 
-        With `ttl`, write a row that needs no block. It stays for so many seconds after the last
-        such call; `math.inf`: for ever.
+        With `ttl`, write a row that needs no block. It expires `ttl` seconds after the last such
+        call, or never with `math.inf`.
         """
         if ttl is not None:
             self.hold(key, row, Holder(_NO_BLOCK + key), ttl=ttl)
@@ -193,7 +194,7 @@ class KeptTable(quorum.lowlevel.Expiring, Mapping[str, Row], Generic[Row]):
 
     @quorum.command
     def pop(self, key: str) -> Row | None:
-        """Remove a row, and return it. A block that still runs learns that at its next renewal."""
+        """Remove and return a row. A block that still holds it finds out at its next renewal."""
         for holder in self.holds.where("key", key):
             self.holds.pop(holder)
             self.timers.stop(holder)

@@ -1,7 +1,7 @@
 """The tables of an application, for programs that do not have its classes, such as `catalog table`.
 
 A management token may read all their rows. Any other caller sees a row only if its class has a
-method `visible_to`, and that shows it.
+`visible_to` method that allows it.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class _Found(NamedTuple):
 
 @define
 class TableListing:
-    """The part of a registry that shows the others, except those with a true `is_built_in`."""
+    """The registry part that exposes the other parts' tables, unless they set `is_built_in`."""
 
     @needs()
     def tables(self) -> tuple[TableSummary, ...]:
@@ -61,7 +61,7 @@ class TableListing:
 
     @needs()
     def rows(self, name: str, field: str = "", value: str = "") -> dict[str, bytes]:
-        """Return the rows as CBOR by their keys; with `field`, those that have this value there."""
+        """Return `{key: CBOR-encoded row}`, optionally only where `field` equals `value`."""
         found = next((one for one in _tables_of(registry()) if one.name == name), None)
         if found is None or (rows := _visible_rows(found)) is None:
             raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)

@@ -1,4 +1,4 @@
-"""The settings of a cluster that operators change while it runs."""
+"""Cluster settings that operators can change at run time."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from quorum.batteries import Table
 
 @define
 class Settings:
-    """The part of a registry that has the autopilot's configuration."""
+    """The registry part that stores the autopilot configuration."""
 
     rows: Table[str, ActiveAutopilotConfig] = Factory(Table)
 
     @needs(Need("operator", READ))
     def autopilot(self) -> ActiveAutopilotConfig | None:
-        """Return what an operator has set. Until then each server uses its own settings."""
+        """Return the operator's configuration, or `None` while servers use their own settings."""
         return self.rows.get("autopilot")
 
     @needs(Need("operator", WRITE))

@@ -14,7 +14,7 @@ from catalog._registry.transactions import Transactions
 
 @define
 class Registry(BaseRegistry):
-    """The replicated class of `open_catalog`. Derive from it to add tables of your own."""
+    """The default replicated class for `open_catalog`. Subclass it to add your own tables."""
 
     services: Services = Factory(Services)
     sessions: Sessions = Factory(Sessions)

@@ -1,4 +1,4 @@
-"""The steps of transactions. Each that writes has the arguments of one command as its fields.
+"""Transaction steps. A write step's fields are the arguments of the corresponding command.
 
 A step returns what it has read or written. Only `ReadKey` and `ReadTree` return the values of keys.
 """
@@ -66,7 +66,7 @@ class _Read(_Step):
     reads_only: ClassVar[bool] = True
 
     def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
-        """Need nothing: the result has only what the caller may read."""
+        """Require no permissions, because the result is filtered for the caller."""
         return []
 
     def run(self) -> tuple[Value, ...]:
@@ -130,7 +130,7 @@ class _LockStep(_KeyStep):
 
 @frozen
 class Acquire(_LockStep):
-    """Write a key and hold it; see `Keys.acquire`."""
+    """Lock and write a key; see `Keys.acquire`."""
 
     CALLS = "keys.acquire"
 
@@ -147,7 +147,7 @@ class _KeyRead(_KeyStep):
     reads_only: ClassVar[bool] = True
 
     def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
-        """Need to read the key."""
+        """Require read access to the key."""
         return [Need("key", READ, self.key)]
 
 
@@ -156,10 +156,10 @@ class ReadKey(_KeyRead):
     """Read a key with its value."""
 
     required: bool = True
-    """False if the transaction may go on without the key."""
+    """If false, a missing key does not abort the transaction."""
 
     def needs(self, _earlier: Sequence[_Step]) -> list[Need]:
-        """Need the permission only where a hidden key would be taken for an absent one."""
+        """Require read access only where a hidden key could be mistaken for a missing one."""
         return [] if self.required else [Need("key", READ, self.key)]
 
     def run(self) -> tuple[Value, ...]:
@@ -182,7 +182,7 @@ class ReadTree(_Read):
 
 @frozen
 class ExpectIndex(_KeyRead):
-    """Expect that a key was last changed at this index."""
+    """Abort the transaction unless the key was last modified at this index."""
 
     index: int
 
@@ -194,7 +194,7 @@ class ExpectIndex(_KeyRead):
 
 @frozen
 class ExpectHolder(_KeyRead):
-    """Expect that this session holds a key."""
+    """Abort the transaction unless this session holds the key."""
 
     session: str = field(validator=check_name)
 
@@ -206,7 +206,7 @@ class ExpectHolder(_KeyRead):
 
 @frozen
 class ExpectAbsent(_KeyRead):
-    """Expect that a key does not exist."""
+    """Abort the transaction if the key exists."""
 
     def run(self) -> tuple[Value, ...]:
         """Look for the key."""
@@ -228,7 +228,7 @@ class CreateSession(_Step):
 
 @frozen
 class DestroySession(_Step):
-    """End a session; see `Sessions.destroy`."""
+    """Destroy a session; see `Sessions.destroy`."""
 
     CALLS = "sessions.destroy"
     session: str = field(validator=check_name)
@@ -300,7 +300,7 @@ class RegisterCheck(_CatalogWrite):
     service_id: str = field(default="", validator=check_optional_name)
 
     def needs(self, earlier: Sequence[_Step]) -> list[Need]:
-        """Count a new check of a new service to the step that registers that service."""
+        """Let the step that registers a new service authorize its new checks too."""
         wanted = super().needs(earlier)
         if [need.resource for need in wanted] == ["node"]:  # neither of them is known
             for step in reversed(earlier):

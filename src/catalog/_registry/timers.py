@@ -1,9 +1,10 @@
 """Named deadlines in cluster time, for the parts that are `quorum.lowlevel.Expiring`.
 
 Cluster time stands still without a leader, but not while the leader's process is paused. Nobody can
-renew a lease then, and all of them would expire as soon as the leader goes on. So a lease has two
-halves, and the second begins only when a tick has noticed the end of the first. After any pause its
-holder thus has half of its time to renew it. A holder that renews in the first half causes no tick.
+renew a lease then, and all of them would expire as soon as the leader resumes. A lease therefore
+has two halves, and the second begins only when a tick has noticed the end of the first. After any
+pause its holder thus has half of its time to renew it. A holder that renews in the first half
+causes no tick.
 """
 
 from __future__ import annotations
@@ -35,20 +36,20 @@ class Timer:
 
 @define
 class Timers:
-    """Deadlines by name, and in the order of their times."""
+    """Named deadlines in cluster time, kept in order of expiry."""
 
     by_name: Table[str, Timer] = Factory(Table)
     by_time: Table[tuple[float, str], str] = Factory(Table)
 
     def start(self, name: str, seconds: float, then: float = 0.0) -> None:
-        """Set a deadline, in place of any with this name."""
+        """Set a deadline `seconds` from now, replacing any with the same name."""
         self.stop(name)
         due = now().time + seconds
         self.by_name.put(name, Timer(due, then))
         self.by_time.put((due, name), name)
 
     def start_lease(self, name: str, seconds: float) -> None:
-        """Set a deadline that a pause of the leader cannot use up."""
+        """Set a deadline that a paused leader cannot exhaust."""
         self.start(name, seconds / 2, then=seconds / 2)
 
     def stop(self, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Transactions: several steps in one log entry, of which all are carried out or none.
+"""Transactions: several steps in one log entry, applied atomically.
 
 The steps run in order, and each sees the effects of earlier ones; see `catalog._registry.steps`.
 """
@@ -31,9 +31,9 @@ class StepOutcome:
     """The outcome of one step."""
 
     values: tuple[Value, ...] = ()
-    """The values that it has read or written, if the caller may see them; none after a failure."""
+    """The values that the step read or wrote, if the caller may see them. Empty after a failure."""
     code: str = ""
-    """The reason for its refusal, such as "conflict"; empty if it was not refused."""
+    """The refusal code, such as "conflict", or empty if the step was not refused."""
     detail: str = ""
 
     @property
@@ -47,12 +47,12 @@ class Outcome:
     """The outcome of a transaction."""
 
     index: int
-    """Reads at this index or later see its effect."""
+    """The transaction's log index. Reads at this index or later see its effects."""
     parts: tuple[StepOutcome, ...]
 
     @property
     def ok(self) -> bool:
-        """True if all steps were carried out; otherwise none was."""
+        """True if every step was applied; otherwise none was."""
         return not self.code
 
     @property
@@ -71,7 +71,7 @@ class Outcome:
 
 
 class Aborted(Refused, CatalogError):
-    """A step of a transaction was refused, and nothing has changed. `outcome` has each step's."""
+    """A transaction step was refused, so nothing changed. `outcome` has each step's result."""
 
     def __init__(self, outcome: Outcome) -> None:
         super().__init__(outcome.detail, outcome.code)
@@ -100,12 +100,12 @@ def _needs_to_apply(self: Transactions, steps: tuple[Step, ...]) -> list[Need]:
 
 @define
 class Transactions:
-    """The part of a registry that runs transactions on its keys, sessions and services."""
+    """The registry part that runs transactions on keys, sessions and services."""
 
     @needs(_needs_to_apply)
     @quorum.command
     def apply(self, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:
-        """Carry out all steps, or none. Without `values` a success has no parts: it is faster."""
+        """Apply all steps atomically. Without `values`, success omits `parts`, which is faster."""
         try:
             outcome = self._apply(steps)
         except Aborted as aborted:
@@ -114,7 +114,7 @@ class Transactions:
 
     @needs(_needs_of_all)
     def read(self, steps: tuple[Step, ...]) -> Outcome:
-        """Like `apply`, without a log entry, for steps that only read."""
+        """Run read-only steps like `apply`, but without a log entry."""
         if not all(step.reads_only for step in steps):
             raise ValueError("a step of this transaction writes: use `Transactions.apply`")
         return _attempt(steps, registry().indexes.latest())

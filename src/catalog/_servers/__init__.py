@@ -1,1 +1,1 @@
-"""Calls of the replicated class: the way to the servers, and the copies of their results."""
+"""Calls to the replicated class: routing to the servers, and caching of results."""

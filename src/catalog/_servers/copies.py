@@ -1,11 +1,11 @@
-"""The last results of queries, each kept current by one watch of `quorum`.
+"""Cached query results, each kept current by one `quorum` watch.
 
-A copy serves any number of equal blocking queries, subscriptions and cached reads. It outlives all
-servers.
+A copy serves any number of identical blocking queries, subscriptions and cached reads. It remains
+available even if every server is down.
 
-New copies stand in line, and each begins when an earlier one has got its first result. If thousands
+New copies are queued, and each starts when an earlier one receives its first result. If thousands
 began at once, their work would stall the event loop of the server, and their timeouts would run
-while they wait for each other. Turns do not prevent that, because they wait for no answer.
+while they wait for each other. Turns do not prevent that, because they do not wait for responses.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Answers commands that have nothing to change, for callers that may not write at all.
+"""Answers no-op commands from callers that have no write permission at all.
 
 Destroying an unknown session needs no permission, as in Consul. But a log entry costs every server
-a disk write, and earns its sender a client session. So the servers deny such a command unless the
-caller has `ANY_WRITE`. That denial proves that the command was a no-op, so reads give its result.
+a disk write, and earns its sender a client session. The servers therefore deny such a command
+unless the caller has `ANY_WRITE`. That denial proves that the command was a no-op, so reads give
+its result.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The options of a read: how current its result must be, and whether it waits for a change."""
+"""Read options: consistency, caching and blocking."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ class Consistency(enum.Enum):
 
     DEFAULT = "default"
     """Linearizable: the result contains every write that was acknowledged before the read began.
-    This is also what Consul calls `consistent`. A blocking query that ends with a change has the
-    result of that change, or of a later one."""
+    This is also what Consul calls `consistent`. A blocking query that is woken by a change returns
+    the result of that change, or of a later one."""
     STALE = "stale"
-    """Any server answers at once; its replica may be behind, and the result says by how much."""
+    """A stale read: any server answers immediately. Its replica may lag, and the result says by how
+    much."""
 
 
 @frozen
@@ -31,20 +32,21 @@ class ReadOptions:
         default=Consistency.DEFAULT, validator=instance_of(Consistency)
     )
     max_stale: float | None = field(default=None, kw_only=True, converter=seconds)
-    """The highest age in seconds that a stale read accepts. Above it, the read is a default one."""
+    """The maximum staleness in seconds. Beyond it, a stale read falls back to a linearizable
+    one."""
     after: int | None = field(default=None, kw_only=True, validator=check_index)
-    """Wait until the index of the result is above this one; `None`: do not wait."""
+    """Block until the result's index exceeds this value. With `None`, return immediately."""
     wait: float = field(
         default=WAIT_SECONDS_MAX, kw_only=True, converter=seconds, validator=check_interval
     )
-    """Wait no longer than this (seconds); then the result is the state as it is."""
+    """The maximum time to block, in seconds. On timeout, the read returns the current state."""
     max_age: float | None = field(default=None, kw_only=True, converter=seconds)
-    """Accept a copy that was current at most so many seconds ago, and any copy while no server
-    answers. `None`: use no copy."""
+    """Accept a cached result up to this many seconds old, or of any age while no server responds.
+    `None` bypasses the cache."""
 
     @property
     def wait_seconds(self) -> float:
-        """Seconds for which the read may wait for a change."""
+        """How long the read may block, in seconds."""
         return 0.0 if self.after is None else self.wait
 
 

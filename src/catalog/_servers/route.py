@@ -1,4 +1,4 @@
-"""The way to the servers of one data centre: a client of quorum, or the replica in this process."""
+"""The route to one data centre's servers: a `quorum` client, or the in-process replica."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""The calls of one token to the replicated class of one data centre.
+"""Calls to one data centre's replicated class, made with one token.
 
     await servers.do(Keys.put, "colour", b"red")
     reply = await servers.query(ReadOptions(after=index), Keys.get, "colour")
 
-`quorum` does the batching, the retries and the sessions. This module finds the part that has a
-method, adds the options of Consul's reads, and says what is wrong if no server answers.
+`quorum` handles batching, retries and sessions. This module finds the part that has a method, adds
+Consul's read options, and says what is wrong if no server answers.
 """
 
 from __future__ import annotations
@@ -90,18 +90,19 @@ class Servers:
     copies: Copies
     registry_type: type
     token: str | None = field(default="", repr=False)
-    """`None` stands for a server's own authority, and works only through its replica."""
+    """The token's secret. `None` means a server's own authority, which works only through its
+    replica."""
     datacenter: str = ""
-    """Empty for the data centre of this agent."""
+    """The target data centre, or empty for the agent's own."""
     is_redirected: bool = False
-    """True once a call is sent on to the primary data centre, which happens only once."""
+    """True once a call is forwarded to the primary data centre, which happens only once."""
 
     def at(self, datacenter: str) -> Servers:
         """Return the servers of another data centre."""
         return evolve(self, datacenter=datacenter)
 
     def with_token(self, token: str | None) -> Servers:
-        """Return the same servers for the holder of another token."""
+        """Return a handle for the same servers that uses another token."""
         return self if token == self.token else evolve(self, token=token)
 
     async def do(
@@ -119,14 +120,14 @@ class Servers:
     async def read(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Return the result of a query. It has all earlier writes."""
+        """Run a query and return its result. The read is linearizable."""
         result: T = await self._call("read", query, args, kwargs)
         return result
 
     async def look_with_age(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[T, float]:
-        """Return what any server has, also without a leader, and its age in seconds."""
+        """Return `(result, age in seconds)` from a stale read, which needs no leader."""
         try:
             result: tuple[T, float] = await self._call("look_with_age", query, args, kwargs)
         except TokenNotFound:  # it may be newer than that server's state
@@ -136,7 +137,7 @@ class Servers:
     def watch(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> Results[T]:
-        """Iterate over the results of a query: the present one, and each later one that differs."""
+        """Iterate over a query's results: the current result, then each one that differs."""
         return Results(self, query, args, kwargs)
 
     async def query(
@@ -147,7 +148,7 @@ class Servers:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> Reply[T]:
-        """Return the reply of a query with hashable arguments. It may wait, or be cached."""
+        """Run a query as a possibly blocking or cached read. Its arguments must be hashable."""
         ask = partial(self._ask, options, query, args, kwargs)
         if options.after is not None:
             with self.following(REPEAT_SECONDS, query, *args, **kwargs) as copy:

@@ -14,8 +14,8 @@ compares its list with a peer's periodically, and each side sends what the other
 If the lists match, the comparison costs 16 bytes in a ping that is sent anyway. In three cases, a
 member compares over a stream regardless:
 
-- A member that is reachable only over streams receives no fingerprints, so the lists are compared
-  after each of its stream acks.
+- It is reachable only over streams and receives no fingerprints, so the lists are compared after
+  each of its stream acks.
 - Its recent streams have failed, and :mod:`rumor._core.self_check` needs to know whether the fault
   persists.
 - Nobody can reach it at its address, so no other member can start an exchange with it.

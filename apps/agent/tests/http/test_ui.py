@@ -79,14 +79,14 @@ def test_the_page_follows_an_election_an_outage_and_a_restart(visit, tmp_path):
         leader.kill()
         expect(leading.filter(has_not_text=name)).to_be_visible()
         attention = panel(page, "Needs attention")
-        expect(attention).to_contain_text("If one more fails, the majority is lost")
+        expect(attention).to_contain_text("If one more fails, the cluster loses quorum")
         fault = attention.get_by_role("listitem").filter(has_text=f"{name} has failed")
         expect(fault).to_contain_text("1 of 3 instances failing")
         page.get_by_role("link", name="History").press("Enter")
         expect(panel(page, "Events")).to_contain_text(f"the previous leader was {name}")
 
         agent.kill()
-        expect(page.locator("#notice")).to_contain_text("This page is outdated")
+        expect(page.locator("#notice")).to_contain_text("This page is out of date")
         agent.start()
         expect(page.locator("#notice")).to_be_empty()
         expect(panel(page, "Events")).to_contain_text(f"the previous leader was {name}")
@@ -102,7 +102,7 @@ def test_a_failing_service_shows_its_cause_as_text(visit, server):
     page = visit(server, "cluster", viewport={"width": 360, "height": 700})
     expect(panel(page, "Nodes")).to_contain_text("s1")
     server.put("agent/service/register", json={"Name": name, "Tags": ["v2"], "Check": check})
-    expect(panel(page, "Latest events")).to_contain_text(f"{name} on s1 registered")
+    expect(panel(page, "Recent events")).to_contain_text(f"{name} on s1 registered")
 
     server.put("agent/check/fail/up", params={"note": f"{output}: run `ping`"})
     expect(panel(page, "Needs attention")).to_contain_text(f"TTL check failed: {output}")
@@ -112,7 +112,7 @@ def test_a_failing_service_shows_its_cause_as_text(visit, server):
     expect(panel(page, "Instances")).to_contain_text("critical since")
     assert 360 == page.evaluate("document.documentElement.scrollWidth")
 
-    for text, result in (('"v1" in Service.Tags', "No instance matches"), ("(", "Failed to")):
+    for text, result in (('"v1" in Service.Tags', "No matching instances"), ("(", "Failed to")):
         page.get_by_label("Filter").fill(text)
         page.keyboard.press("Enter")
         expect(panel(page, "Instances")).to_contain_text(result)
@@ -136,7 +136,7 @@ def test_two_users_edit_one_key_and_no_edit_is_lost(visit, server):
     expect(bob.get_by_text("Nothing was written")).to_be_visible()
     assert "grün" == server.api.get("kv/config/colour?raw").text
 
-    bob.get_by_role("button", name="Replace it with my text").click()
+    bob.get_by_role("button", name="Overwrite with my changes").click()
     expect(ann.locator("textarea")).to_have_value("blue")
     assert flags == server.api.get("kv/config/colour").json()[0]["Flags"]
 
@@ -145,7 +145,7 @@ def test_the_page_shows_what_the_token_may_read(visit, server):
     """It shows nothing without a token, and an error with a wrong one."""
     page = visit(server, "cluster", token="")
     expect(page.locator("main")).to_contain_text("enter a token")
-    for secret, result in (("wrong", "Access is denied"), ("root", "127.0.0.1")):
+    for secret, result in (("wrong", "Access denied"), ("root", "127.0.0.1")):
         page.locator("summary").click()
         page.get_by_label("Access token").fill(secret)
         page.keyboard.press("Enter")

@@ -33,8 +33,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     commands.add_parser("install", help="add the module patroni.dcs.quorum to Patroni")
     witness = commands.add_parser("witness", help="run a witness until SIGTERM or SIGINT")
     witness.add_argument("file", type=Path, help="YAML with `scope`, `name` and `quorum`")
-    validate = commands.add_parser("validate", help="replaces `patroni --validate-config -i`")
-    validate.add_argument("file", type=Path, help="the configuration of Patroni or of a witness")
+    validate = commands.add_parser("validate", help="use instead of `patroni --validate-config -i`")
+    validate.add_argument("file", type=Path, help="a Patroni or witness configuration file")
     options = parser.parse_args(argv)
     try:
         path = _module_path()

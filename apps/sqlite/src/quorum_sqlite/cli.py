@@ -118,23 +118,23 @@ def _parser() -> ArgumentParser:
     serving.usage = "%(prog)s [OPTION ...] [-- COMMAND ...]"
     add_application(serving)
     add = serving.add_argument
-    add("--data-dir", dest="directory", help="this server's directory")
-    add("--database", type=Path, metavar="FILE", help="the name that the application opens")
-    add("--name", help="by default the stored name, or the member at --listen")
-    add("--listen", metavar="HOST:PORT", help="for the other servers; by default as in --members")
-    add("--members", metavar="NAME=HOST:PORT,...", help="the first members; never change the names")
-    add("--join", action="append", metavar="HOST:PORT,...", help="add this server to their cluster")
+    add("--data-dir", dest="directory", help="this server's data directory")
+    add("--database", type=Path, metavar="FILE", help="the file name that the application opens")
+    add("--name", help="server name; by default the stored name, or the member at --listen")
+    add("--listen", metavar="HOST:PORT", help="the peer address; by default from --members")
+    add("--members", metavar="NAME=HOST:PORT,...", help="initial members; never change the names")
+    add("--join", action="append", metavar="HOST:PORT,...", help="join these servers' cluster")
     add("--secret-file", metavar="FILE", help="from `quorum secret`; or set QUORUM_SECRET_FILE")
     add("--insecure", action="store_true", default=None, help="run without a secret or TLS")
     add("--cluster", help="the cluster's name; by default `sqlite`")
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
-    add("--config", dest="file", type=Path, help="TOML, also for TLS and Raft; see `quorum.serve`")
+    add("--config", dest="file", type=Path, help="TOML settings (TLS, Raft); see `quorum.serve`")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
 
-    add = commands.add_parser("run", help="run an unedited Python program, or sqlite3").add_argument
+    add = commands.add_parser("run", help="run sqlite3 or unmodified Python code").add_argument
     text = "a name that must never become a local database; may be repeated"
     add("--database", type=Path, action="append", default=[], metavar="FILE", help=text)
-    add("program", nargs="+", metavar="COMMAND", help="with its arguments, after --")
+    add("program", nargs="+", metavar="COMMAND", help="the program and its arguments, after --")
 
     add = commands.add_parser("import", help="copy an ordinary file into the cluster").add_argument
     add("file", type=Path)

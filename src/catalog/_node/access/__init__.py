@@ -1,1 +1,1 @@
-"""Access control at one agent: its own tokens, its guard, and what its server does for it."""
+"""Agent-side access control: the agent's tokens, its guard, and the server's supporting tasks."""

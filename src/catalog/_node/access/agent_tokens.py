@@ -1,7 +1,7 @@
-"""The tokens that an agent has for its own work, and for users who present none.
+"""The tokens that an agent uses for its own requests, and for requests without a token.
 
-Those of `AgentTokens.set` replace those of the configuration file, and survive restarts
-in `data_dir/tokens.json`, which only the agent's user can read.
+Tokens set with `AgentTokens.set` override the configuration file. They are persisted in
+`data_dir/tokens.json`, which only the agent's user can read.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ FILE: Final = "tokens.json"
 
 
 class AgentToken(enum.Enum):
-    """The purposes for which an agent has tokens of its own."""
+    """The purposes for which an agent holds a token."""
 
     DEFAULT = "default"
-    """The token for users of the agent's HTTP and DNS interfaces who present no token."""
+    """The token for HTTP and DNS requests that do not present one."""
     AGENT = "agent"
     """The token for the agent's own node and coordinate. It takes precedence over the default."""
     DNS = "dns"
     """The token for DNS queries. It takes precedence over the default token."""
     RECOVERY = "agent_recovery"
-    """Known to this agent only: it may change this agent, also while no server responds."""
+    """A token known only to this agent, which can manage it even when no server responds."""
     REPLICATION = "replication"
-    """Stored for Consul's clients, and not used."""
+    """Stored for compatibility with Consul's clients, but unused."""
     SERVICES = "config_file_service_registration"
     """The token for the services in the configuration file. It takes precedence over the default
     token."""
 
 
 class AgentTokens:
-    """Secrets by purpose."""
+    """The agent's token secrets, by purpose."""
 
     def __init__(self, config: AccessConfig, directory: Path | None, *, server: bool) -> None:
         """Read the saved tokens; raise `StartError` if the file is damaged."""
@@ -74,7 +74,7 @@ class AgentTokens:
 
     @property
     def default(self) -> str:
-        """The token of users who present none."""
+        """The token for requests that do not present one."""
         return self.get(AgentToken.DEFAULT)
 
     @property
@@ -95,7 +95,7 @@ class AgentTokens:
     @offered()
     @needs(Need("agent", WRITE))
     async def set(self, _caller: Caller, purpose: AgentToken, secret: str) -> None:
-        """Replace a token ("": none), and save it; raise `CatalogError` if it cannot be saved."""
+        """Set and save a token, or clear it with "". Raises `CatalogError` if saving fails."""
         if not self.is_enabled():
             raise AccessDisabled(DISABLED)
         AccessConfig(agent=secret)  # it must be valid as a setting

@@ -1,9 +1,9 @@
-"""The guard of the methods that an agent offers.
+"""Access control for the methods that an agent offers.
 
 The steps are always the same:
 
 1. Find the caller by its token, and compare its permissions with the method's needs.
-2. Run the method. One that only reads fails at once if it loses its permissions while it waits.
+2. Run the method. A read fails immediately if it loses its permissions while it waits.
 3. Remove from the result what the caller may not read by then.
 
 If the cluster changes its mode while a read waits, the read begins again with the first step.

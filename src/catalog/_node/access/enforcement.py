@@ -5,7 +5,7 @@ The replicated state is the only source of truth. An agent watches it, and saves
 
 Servers advertise in gossip that access control is on. That is only a hint, which never turns
 anything off: it tells an agent without `[acl]` that it must ask the servers before it answers
-anyone. So a cluster without access control pays for no watch, and waits for no server.
+anyone. A cluster without access control therefore needs no watch and never waits for a server.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""The permissions of the tokens that an agent has seen, each kept current by a watch.
+"""A cache of token permissions, each entry kept current by a watch.
 
-They stay in use while no server answers. An agent without a replica also has them on its disk, for
-a restart during an outage; that file has only hashes of the secrets. Unknown tokens are never
-remembered.
+Cached permissions stay in use while no server responds. An agent without a replica also persists
+them, with secrets hashed, in case it restarts during an outage. Unknown tokens are never cached.
 
 A server asks its own replica again after each entry, so it never lags behind a revocation.
 """

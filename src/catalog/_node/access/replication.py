@@ -1,9 +1,9 @@
-"""Copies the primary data centre's tokens, policies and roles into a secondary one.
+"""Replicates the primary data centre's tokens, policies and roles into a secondary one.
 
 A primary that has lost its disks comes back as a new cluster, whose tables are empty until a backup
-is restored. The copy may then be the last one, and applications depend on it. So replication pauses
-while it would delete tokens on behalf of another cluster than before. It resumes when that cluster
-has all of them, or when an operator calls `Tokens.accept_primary`.
+is restored. The copy may then be the last one, and applications depend on it. Replication therefore
+pauses if the primary is a different cluster and following it would delete tokens. It resumes when
+that cluster has all of them, or when an operator calls `Tokens.accept_primary`.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ class ReplicationStatus:
     source: str = ""
     """The primary data centre; empty if this one manages its own tokens."""
     running: bool = False
-    """True if the last attempt has succeeded."""
+    """True if the last attempt succeeded."""
     index: int = 0
-    """The primary's index up to which all changes are copied."""
+    """The primary's index up to which all changes have been replicated."""
     last_success: float | None = None
     last_error: float | None = None
     last_error_message: str = ""

@@ -1,4 +1,4 @@
-"""The work of servers for access control, besides checking calls.
+"""Server-side access control tasks, other than checking calls.
 
 The first server whose settings enable access control writes them to the log; later settings change
 nothing. Each server creates its configured management token if that is missing. The leader deletes
@@ -58,7 +58,7 @@ MIRROR_SECONDS: Final = 60.0
 
 
 class AccessServer:
-    """Every agent offers its methods. A server also calls `run`."""
+    """Token bootstrap and replication. Every agent offers the methods; servers also call `run`."""
 
     def __init__(
         self,
@@ -79,9 +79,9 @@ class AccessServer:
 
     @offered(to_anyone=True, repeatable=False, any_datacenter=True)
     async def bootstrap(self, caller: Caller, secret: str = "", *, forward: bool = True) -> Token:
-        """Create the first token, which may do everything; without `secret` it gets a random one.
+        """Create the initial management token, with a random secret unless `secret` is given.
 
-        Raises `PermissionDenied` if there was one: the message says how to reset this.
+        Raises `PermissionDenied` if already bootstrapped. The message explains how to reset.
         """
         token = self._new_token(secret or str(uuid4()), "Bootstrap Token (Global Management)")
         if primary := await self._primary():
@@ -96,7 +96,7 @@ class AccessServer:
 
     @offered(to_anyone=True, any_datacenter=True)
     async def replication(self, caller: Caller, *, forward: bool = True) -> ReplicationStatus:
-        """Return how far this data centre has copied the tokens of the primary one."""
+        """Return the status of token replication from the primary data centre."""
         if not (primary := await self._primary()):
             return ReplicationStatus()
         if forward and (leader := await self._other_leader(caller)):
@@ -107,7 +107,7 @@ class AccessServer:
 
     @offered(to_anyone=True, servers_only=True, any_datacenter=True)
     async def export(self, _caller: Caller, after: int | None = None) -> Reply[AccessRows]:
-        """Return the rows that other data centres copy, once their index is above `after`."""
+        """Return the rows that other data centres replicate, once their index exceeds `after`."""
         if self._config.bind_wan is None:
             raise PermissionDenied("Permission denied: this agent serves no other data centre")
         options = ReadOptions(after=after, wait=MIRROR_SECONDS)
@@ -116,7 +116,7 @@ class AccessServer:
     async def run(
         self, replica: quorum.Replica[Any], servers: Servers, serve: Callable[[], None]
     ) -> None:
-        """Work for a server with its own authority. Call `serve` once it may serve users."""
+        """Run the server's privileged tasks, and call `serve` once it may serve clients."""
         replica.attach(self._authorizer)
         tokens: quorum.Replica[Tokens] = replica.part(lambda registry: registry.tokens)
         self._servers = servers

@@ -1,4 +1,4 @@
-"""The gossip part of the result of each read, and its union with the servers' part."""
+"""The gossip part of each read's result, and how it is merged with the servers' part."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""The gossip instances of all living agents, as this agent knows them.
+"""The gossip instances of all live agents, as this agent knows them.
 
 Each instance is one `rumor` record of its agent, and disappears with that record. One more record
-has the checks of the agent's node.
+holds the checks of the agent's node.
 
 There is no log, so an index has two parts. Its high bits are the time at which this agent applied
-the last change: they make it grow, also across restarts. Its low bits are a fingerprint of the
-values: they are equal on all agents that know the same, so a reader can wait at any of them.
+the last change: they make it increase, even across restarts. Its low bits are a fingerprint of the
+values: they are equal on all agents with the same data, so a reader can wait at any of them.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ VACANT_MAX: Final = 10_000
 
 SERVICES: Final = ("services", "")
 EVERYTHING: Final = ("everything", "")
-"""The topic of a `GossipView` whose index rises with each change."""
+"""The `GossipView` topic whose index increases with every change."""
 
 MEMBERSHIP: Final = (rumor.Joined, rumor.Updated, rumor.Failed, rumor.Left)
 
@@ -87,7 +87,7 @@ class GossipView:
         return self._agents.missed_others and not self._caught_up and not self._config.server
 
     def index(self, topic: Topic) -> int:
-        """Return the index of a topic, also if it has never had a value."""
+        """Return the index of a topic, even if it has never had a value."""
         return self.indexes.get(topic, FINGERPRINTS)
 
     def check_allowed(self, name: str) -> None:
@@ -101,7 +101,7 @@ class GossipView:
             )
 
     def nodes(self, only: str | None = None) -> Iterator[NodeView]:
-        """Yield the nodes that have instances; without servers, those of all living agents."""
+        """Yield the nodes that have instances, or in a serverless cluster every live agent's."""
         known = self._agents.known
         names = list(known) if only is None else [only]
         if only is not None and only not in known:
@@ -243,7 +243,7 @@ class GossipView:
         return new
 
     def touch(self, changes: Mapping[Topic, int]) -> None:
-        """Raise the indexes of topics, add to their fingerprints, and wake their readers."""
+        """Advance the indexes of topics, add to their fingerprints, and wake their readers."""
         now = time_ns() // TICK_NANOSECONDS
         for topic, change in changes.items():
             ticks, fingerprint = divmod(self.index(topic), FINGERPRINTS)

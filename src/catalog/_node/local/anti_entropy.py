@@ -1,8 +1,7 @@
-"""Keeps the catalog in agreement with the services and checks that are registered with this agent.
+"""Anti-entropy: keeps the catalog in sync with this agent's services and checks.
 
-Changes are written at once, and those that arrive during a write share the next one. Now and then
-everything is compared (`catalog._node.local.sync_interval`), which repairs changes that others
-made, and writes that failed.
+Changes are written immediately, and any that arrive during a write are batched into the next. A
+periodic full sync (`catalog._node.local.sync_interval`) repairs failed writes and outside changes.
 """
 
 from __future__ import annotations

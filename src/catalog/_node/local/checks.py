@@ -1,11 +1,11 @@
-"""Runs the health checks of this agent, each once in its interval.
+"""Runs this agent's health checks at their configured intervals.
 
-`catalog._node.local.probes` has the probes, and `catalog._node.local.health` the rules that
-turn their results into a status. The first probe of a check comes after a random part of its
+`catalog._node.local.probes` has the probes, and `catalog._node.local.health` the rules that turn
+their results into a status. The first probe of a check is delayed by a random fraction of its
 interval, so that checks that were registered together do not run together. Checks do not wait for
 each other: each has one probe at a time, which ends within its timeout.
 
-An alias check has no probe. It waits for changes of the service or node that it stands for.
+An alias check has no probe. It watches the service or node that it mirrors.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The next of many deadlines, most of which are postponed again and again."""
+"""Tracks the earliest of many deadlines, most of which are repeatedly postponed."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
 """Finds the registrations in which the catalog differs from an agent, as Consul's agents do.
 
-Writing those again repairs every loss: a write that never arrived, a mistake of an operator, a
-catalog that was restored from an old backup.
+Rewriting these registrations repairs any loss, whether from a dropped write, an operator's mistake
+or the restore of an old backup.
 
-Two things belong to others. The tags of a service with `enable_tag_override` may be changed in the
-catalog, until the service is registered again. On a server's node, the leader registers the service
-`consul` (`catalog._node.reconcile`).
+The agent is not authoritative in two cases. The tags of a service with `enable_tag_override` may be
+changed in the catalog, until the service is registered again. On a server's node, the leader
+registers the service `consul` (`catalog._node.reconcile`).
 """
 
 from __future__ import annotations

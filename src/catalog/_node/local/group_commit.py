@@ -1,8 +1,8 @@
 """Group commit: callers that register services at the same time share one write.
 
-Only one write is under way at a time. Without a pause between writes, two busy callers would never
-share one: each would send its next request during the other's write. So a write waits briefly for
-as many callers as were active during the previous write. A single caller never waits.
+Only one write is in flight at a time. Without a pause between writes, two busy callers would never
+share one: each would send its next request during the other's write. A write therefore waits
+briefly for as many callers as were active during the previous write. A single caller never waits.
 """
 
 from __future__ import annotations

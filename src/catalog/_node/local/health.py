@@ -3,7 +3,7 @@
 * Thresholds: a check becomes passing after a number of successes in a row, and critical after a
   number of failures in a row. A warning counts as a success, because the service answers.
 * TTL: a TTL check becomes critical when it receives no report for its TTL. Each report restarts the
-  TTL, also a bad one: it proves that the application runs.
+  TTL, even a failing one, because it proves that the application is running.
 * Removal: a check that stays critical for `deregister_critical_after` removes its service.
 """
 

@@ -1,7 +1,7 @@
 """The processes that own this agent's services.
 
-The workers of a web server all register the same service, each as one owner. The service has the
-definition of the latest, and becomes critical when the last one ends without deregistering it.
+The workers of a web server all register the same service, each as one owner. The service uses the
+newest owner's definition, and becomes critical if the last owner exits without deregistering it.
 """
 
 from __future__ import annotations

@@ -3,11 +3,11 @@
     data_dir/registrations    replaced, and synced to the disk, before the catalog is changed
     data_dir/checks           replaced every few seconds if a status changed or a TTL was renewed
 
-So services that were registered are there again after a crash, and services that were deregistered
-are not. Both files hold what other processes registered. The agent's own process registers its
-services again by itself, among them those of its configuration file.
+Registrations and deregistrations therefore both survive a crash. The files hold only what other
+processes registered. The agent's own process registers its services afresh, including those in its
+configuration file.
 
-A restart does not change the status of checks: the last result counts until its TTL is over, or
+A restart does not change the status of checks: the last result stands until its TTL expires, or
 until the next probe. Results older than `RESULT_SECONDS` are ignored, except those with a TTL.
 """
 

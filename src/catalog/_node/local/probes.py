@@ -1,8 +1,7 @@
-"""The probes of health checks: what each kind of check does, and how it judges the answer.
+"""Health check probes: what each type of check does, and how it interprets the response.
 
-The caller limits the time. A probe that is cancelled leaves no connection and no process behind.
-Each probe opens a connection of its own, because a check must notice when a service accepts no new
-ones.
+The caller enforces the timeout. A cancelled probe leaves no connection or process behind. Each
+probe opens a fresh connection, because a check must notice when a service stops accepting them.
 
 HTTP and gRPC checks need `httpx` (`pip install quorumkit[checks]`). Without it they are critical,
 and their output says so.

@@ -1,7 +1,7 @@
 """The methods by which programs register services and checks with their agent.
 
 Each change goes to `LocalState`, then to the agent's disk, and then to the catalog
-(`catalog._node.local.anti_entropy`). The methods return the index at which the catalog has it.
+(`catalog._node.local.anti_entropy`). The methods return the log index of the change.
 """
 
 from __future__ import annotations
@@ -166,17 +166,17 @@ class Registrar:
     @offered(repeatable=False)
     @needs(_needs_to_change)
     async def hold(self, _caller: Caller, service_id: str, owner: str) -> None:
-        """Show that an owner of a service is alive. This lasts until its caller is gone.
+        """Signal that a service's owner is alive, by blocking until the caller disconnects.
 
-        The owner then gives way to the others, and does not keep the service when they deregister
-        it. If it was the last one, the service is critical until it is registered again.
+        After that, the remaining owners take precedence, and this owner no longer keeps the service
+        registered. If it was the last owner, the service is critical until registered again.
         """
         await self._owners.hold(service_id, owner)
 
     @offered()
     @needs(_needs_to_remove)
     async def deregister(self, caller: Caller, service_id: str, *, owner: str = "") -> int:
-        """Deregister a service, unless the call is that of one owner and another one is left."""
+        """Deregister a service. If `owner` is given, the service stays while others own it."""
         if owner:
             await self._owners.wait_reconnected(service_id)
         self._writer.note(service_id, caller.token)
@@ -190,7 +190,7 @@ class Registrar:
 
     @offered(to_anyone=True)
     async def withdraw(self, caller: Caller, service_id: str, owner: str) -> int:
-        """Let an owner deregister with the token of its registration, even if that has ended."""
+        """Let an owner deregister with the token it registered with, even if no longer valid."""
         known = self.local.registrations.get(service_id)
         if known is None or not known.is_from(owner, caller.token):
             raise PermissionDenied("this owner has not registered that service with this token")
@@ -201,7 +201,7 @@ class Registrar:
     @offered()
     @needs(_needs_to_change)
     async def drain(self, caller: Caller, service_id: str, *, terminating: bool = True) -> int:
-        """Start or stop draining a service: it serves its present clients and gets no new ones."""
+        """Start or stop draining a service, so that it keeps its clients but gets no new ones."""
         self._writer.note(service_id, caller.token)
         self.local.drain(service_id, terminating=terminating)
         return await self._publish(service_id)
@@ -211,7 +211,7 @@ class Registrar:
     async def maintain(
         self, caller: Caller, service_id: str = NODE, *, enable: bool = True, reason: str = ""
     ) -> int:
-        """Start or end the maintenance of a service, or of the whole node."""
+        """Enable or disable maintenance mode for a service or the whole node."""
         self._writer.note(service_id, caller.token)
         self.local.maintain(service_id, clip(_valid(reason)) if enable else None)
         return await self._publish(service_id)
@@ -238,7 +238,7 @@ class Registrar:
     @offered()
     @needs(lambda _self, name: Need("service", READ, name))
     async def health(self, _caller: Caller, name: str) -> dict[str, str]:
-        """Return the health of each service of this name by ID: "maintenance", or a `Status` value.
+        """Return `{service ID: health}` for a name; health is "maintenance" or a `Status` value.
 
         The checks of the node count too, even if the caller may not read them.
         """
@@ -250,7 +250,7 @@ class Registrar:
     @offered()
     @needs(_needs_to_change)
     async def register_check(self, caller: Caller, check: Check, service_id: str = NODE) -> int:
-        """Register a check of a service, or of the node. It must have an ID."""
+        """Register a service or node check, which must have an ID."""
         self._writer.note(service_id, caller.token)
         self.local.register_check(check, service_id, now=trio.current_time())
         try:
@@ -301,7 +301,7 @@ class Registrar:
             self.take_result(check_id, status, _valid(output))
 
     def take_result(self, check_id: str, status: Status, output: str) -> None:
-        """Take the result of a check. Only a new status is written to the catalog at once."""
+        """Record a check result. Only a status change is written to the catalog immediately."""
         if not isinstance(status, Status):
             raise TypeError(f"the status must be a member of catalog.Status, not {status!r}")
         if self.local.report(check_id, status, output, now=trio.current_time()):
@@ -342,7 +342,7 @@ class Registrar:
     # The agent's own work.
 
     async def run(self) -> None:
-        """Run the checks, and keep the catalog in agreement with the registrations."""
+        """Run the checks, and keep the catalog in sync with the registrations."""
         checks = CheckRunner(self, random=self._random, scripts=self._config.enable_script_checks)
         tasks = [self._disk.run, self._run_expiry, self._owners.forget_missing, checks.run]
         tasks += [self._publisher.run, self._follow_servers, self._follow_restores]

@@ -6,8 +6,8 @@ A check belongs to a service or to the node. It is part of its service's definit
 registered separately. Maintenance mode is a critical check without a probe. So is the mark of a
 service that has *vacated* its address: its last owner has died, or another service has taken it.
 
-Draining and maintenance belong to the operator. They outlast each registration, and also a time in
-which the service has no owner, as during the reload of a web server.
+Draining and maintenance belong to the operator. They survive re-registration, and periods without
+an owner, such as a web server reload.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from catalog.errors import NotRegistered
 NODE = ""
 """The key of the node itself among the services."""
 SERVICE_MAINTENANCE = "_service_maintenance:"
-"""The ID of a service's maintenance check is this and the service's ID, as in Consul."""
+"""The prefix of a service's maintenance check ID. The service ID follows, as in Consul."""
 NODE_MAINTENANCE = "_node_maintenance"
 """The ID of a node's maintenance check, as in Consul."""
 SERVICE_VACATED = "_service_vacated:"
@@ -66,12 +66,12 @@ class LocalCheck:
 
     state: CheckState
     definition: Check | None
-    """`None`: a check that nothing runs, such as that for maintenance."""
+    """The definition, or `None` for a check that is never run, such as a maintenance check."""
     service: Service | None
-    """`None`: a check of the node."""
+    """The check's service, or `None` for a node check."""
 
     def visible_to(self, caller: Caller) -> LocalCheck | None:
-        """See `Caller.visible`. Only those who may register it again see its credentials."""
+        """Filter as in `Caller.visible`. Seeing credentials requires permission to register."""
         service = self.service
         resource, name = ("node", caller.agent) if service is None else ("service", service.name)
         if not caller.may_read(resource, name):

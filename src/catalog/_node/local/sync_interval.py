@@ -1,8 +1,8 @@
-"""The time between two comparisons of an agent's registrations with the catalog.
+"""The interval between anti-entropy syncs of an agent's registrations.
 
 The rules are Consul's. With up to 128 agents the time is one to two intervals. Each doubling of the
-cluster adds another interval to the longest time, so that the load of the servers grows more slowly
-than the cluster.
+cluster adds another interval to the longest time, so that server load grows more slowly than the
+cluster.
 """
 
 from __future__ import annotations

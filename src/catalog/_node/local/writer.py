@@ -1,9 +1,9 @@
-"""Writes one registration to the catalog, also after the token that made it has ended.
+"""Writes one registration to the catalog, even if its token is no longer valid.
 
 The catalog must learn that an instance has died, whatever has happened to the token that registered
-it. So a write that is denied is repeated with the token that last changed the registration here,
-and then, if its own token no longer exists, with that of the agent. If all are denied, an instance
-that is out of use is removed: for that the agent's token needs only its node.
+it. A denied write is therefore retried with the token that last changed the registration here, and
+then, if its own token no longer exists, with the agent's token. If all are denied, an instance that
+is out of use is removed, for which the agent's token needs access only to its node.
 
 No other token is tried for a definition that the servers have never accepted.
 """

@@ -1,7 +1,7 @@
-"""The audit log: a line of JSON for each decision, in files that are rotated.
+"""The audit log: one JSON line per decision, in rotated files.
 
 A thread writes the lines, so no request waits for the disk. If the file cannot be written, or the
-thread is too far behind, requests go on, and the agent's own log says how many lines are missing.
+thread is too far behind, requests proceed, and the agent's own log says how many lines are missing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The only place that allows or denies calls, both of the replicated class and of an agent.
+"""The only place that allows or denies calls, whether to the replicated class or to an agent.
 
-It knows no single method or result; see `catalog._callers`.
+It knows nothing about individual methods or results; see `catalog._callers`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _COMPILED: Final[dict[tuple[str, Access], tuple[Bearer, Permissions]]] = {}
 
 
 def permissions_of(bearer: Bearer) -> Permissions:
-    """Return what a bearer may do. Its rules are compiled again only after they have changed."""
+    """Return a bearer's permissions. Its rules are recompiled only when they change."""
     key = bearer.accessor, bearer.default
     found = _COMPILED.get(key)
     if found is None or found[0] != bearer:

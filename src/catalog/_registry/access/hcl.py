@@ -1,4 +1,4 @@
-"""A reader for the first version of HCL, in which Consul's policies are written, and for JSON.
+"""A parser for HCL 1, the language of Consul's policies, and for JSON.
 
 Both become the same tree, as do all spellings of a block: `a "b" { c = "d" }`,
 `a = { b = { c = "d" } }` and `{"a": [{"b": [{"c": "d"}]}]}`. A name may occur several times.

@@ -1,10 +1,10 @@
-"""The part of a registry that has its tokens, policies and roles, and checks each caller by them.
+"""The registry part that stores tokens, policies and roles, and authorizes each caller.
 
 The built-in policies and the anonymous token are not stored until they are changed. Links to
 policies and roles that were deleted since are left out when a token is resolved.
 
-A secondary data centre has a copy of the primary one's rows, without secrets. It answers only
-`resolve` and the methods about its own enforcement, and sends all other calls to the primary one.
+A secondary data centre has a copy of the primary's rows, without secrets. It answers only `resolve`
+and the methods about its own enforcement, and sends all other calls to the primary.
 """
 
 from __future__ import annotations
@@ -75,15 +75,18 @@ class Tokens:
     """Tokens, policies and roles. Its methods raise `AccessDisabled` without access control."""
 
     token_rows: Table[str, Token] = Factory(Table)
-    """By the hash of their secrets, which is all that a server knows of a caller."""
+    """The tokens, keyed by the hash of their secret, which is all that a server knows about a
+    caller."""
     policy_rows: Table[str, Policy] = Factory(Table)
     role_rows: Table[str, AccessRole] = Factory(Table)
     modes: Table[str, Mode] = Factory(Table)
-    """Its one row has the key "" while access control is on, and "off" once it was turned off."""
+    """The mode, as a single row. Its key is "" while access control is on, and "off" once
+    disabled."""
     bootstraps: Table[str, int] = Factory(Table)
-    """Its one row is the index of the last bootstrap."""
+    """A single row with the index of the last bootstrap."""
     cluster_ids: Table[str, str] = Factory(Table)
-    """The clusters from which the mode and the copied tokens came, to notice a rebuilt one."""
+    """The IDs of the clusters that the mode and the replicated tokens came from, used to detect a
+    rebuilt cluster."""
 
     # Queries.
 
@@ -123,7 +126,7 @@ class Tokens:
     def inspect(self, accessor: str = "") -> ResolvedToken:
         """Return the caller's token, or another one, with its policies for all data centres.
 
-        Raises `TokenNotFound` if there is none.
+        Raises `TokenNotFound` if the token does not exist.
         """
         token = self._asked_for(accessor)
         roles, linked = self._links(token)
@@ -133,9 +136,9 @@ class Tokens:
 
     @needs(_needs_of_others)
     def resolve(self, accessor: str = "") -> Bearer:
-        """Return the rules that count in this data centre for the caller's token, or another one.
+        """Return the rules that apply in this data centre for the caller's token, or another one.
 
-        Raises `TokenNotFound` if there is none.
+        Raises `TokenNotFound` if the token does not exist.
         """
         return self._bearer(self._asked_for(accessor), self.modes[""])
 
@@ -146,8 +149,8 @@ class Tokens:
     def set_enforcement(self, enforcement: Enforcement) -> int:
         """Change how all agents of this data centre enforce tokens.
 
-        Tokens and policies stay while access control is off, and then anyone may turn it on again.
-        A cluster that has never had it raises `AccessDisabled`: enable it in a server's settings.
+        Tokens and policies are kept while access control is off, and anyone may turn it back on.
+        Raises `AccessDisabled` if it has never been enabled; enable it in a server's settings.
         """
         if (old := self._stored_mode()) is None:
             raise Refused(DISABLED)
@@ -172,7 +175,7 @@ class Tokens:
     @needs(MANAGE)
     @quorum.command
     def set_token(self, token: Token, cas: int | None = None) -> int:
-        """Add a token, or replace the one with its accessor ID, but not its secret or expiry."""
+        """Add a token, or update it by accessor ID. Its secret and expiry cannot change."""
         old, key = self._token(token.accessor), quorum.caller_of(token.secret)
         check_cas(cas, old, "token %r", token.accessor)
         if (self._by_hash(key) or token).accessor != token.accessor:
@@ -217,7 +220,7 @@ class Tokens:
     @needs(MANAGE)
     @quorum.command
     def delete_token(self, accessor: str) -> int:
-        """Delete a token. `ValueError` if it is the caller's own."""
+        """Delete a token. Raises `ValueError` if it is the caller's own."""
         if accessor == ANONYMOUS.accessor:
             raise _built_in("the anonymous token")
         if (key := next(iter(self.token_rows.where("accessor", accessor)), None)) is None:
@@ -230,7 +233,7 @@ class Tokens:
     @needs(MANAGE)
     @quorum.command
     def delete_policy(self, policy: str) -> int:
-        """Delete the policy with this ID; its tokens and roles stay, without it."""
+        """Delete a policy by ID. Tokens and roles that use it are kept, but lose the policy."""
         if policy in BUILT_IN:
             raise _built_in(f"policy {BUILT_IN[policy].name!r}")
         if self.policy_rows.pop(policy) is None:
@@ -240,7 +243,7 @@ class Tokens:
     @needs(MANAGE)
     @quorum.command
     def delete_role(self, role: str) -> int:
-        """Delete the role with this ID; its tokens stay, without it."""
+        """Delete a role by ID. Tokens that use it are kept, but lose the role."""
         if self.role_rows.pop(role) is None:
             raise _unknown("role", role)
         return _changed("roles")
@@ -249,20 +252,20 @@ class Tokens:
 
     @needs(_only_servers)
     def mode(self) -> Mode | None:
-        """Return the settings by which the servers decide; `None` if access control is off."""
+        """Return the servers' enforcement settings, or `None` if access control is off."""
         return self.modes.get("")
 
     @needs(_only_servers)
     @quorum.command
     def set_mode(self, mode: Mode | None, initial: Token | None = None) -> None:
-        """Store the first mode, and add the configured management token if it is new."""
+        """Store the initial mode, and add the configured management token if it is new."""
         _replace(self.modes, {"": mode, _TURNED_OFF: None})
         if initial is not None and self._by_hash(quorum.caller_of(initial.secret)) is None:
             self.bootstrap(initial, self.bootstraps.get(""))
 
     @needs(_only_servers)
     def check_bootstrap(self, reset: int | None) -> None:
-        """Raise `Refused` if there was a bootstrap, unless `reset` is its index."""
+        """Raise `Refused` if already bootstrapped, unless `reset` is that bootstrap's index."""
         # A promotion or a restore by 0.6 has left tokens without a record of their bootstrap.
         indexes = (one.create_index for one in self._created_tokens())
         _check_reset(self.bootstraps.get("") or min(indexes, default=None), reset)
@@ -270,7 +273,7 @@ class Tokens:
     @needs(_only_servers)
     @quorum.command
     def bootstrap(self, token: Token, reset: int | None = None) -> Token:
-        """Add a token that may do everything, and return it; see `check_bootstrap`."""
+        """Add a management token and return it; see `check_bootstrap`."""
         _check_reset(self.bootstraps.get(""), reset)
         self.set_token(evolve_unchecked(token, policies=(MANAGEMENT.id,)), cas=0)
         self.bootstraps.put("", now().index)
@@ -430,10 +433,11 @@ _ANSWERED_BY_SECONDARIES: Final = (Tokens.resolve, Tokens.set_enforcement, Token
 
 
 def keep_protection(present: Tokens, restored: Tokens) -> None:
-    """Carry over into the tokens of a backup what a restore must not replace.
+    """Copy the access control state that a restore must preserve into the restored tokens.
 
-    The mode stays, and so does a closed bootstrap. The tokens, policies and roles stay if the
-    backup has no tokens, or if they are a copy, which only the primary data centre may change.
+    The mode and a completed bootstrap are always preserved. Tokens, policies and roles are
+    preserved if the backup has no tokens, or if they are replicas that only the primary data centre
+    may change.
     """
     restored.modes = present.modes
     if not RESTORES_KEEP_PROTECTION.is_active():

@@ -1,10 +1,9 @@
-"""The decision whether a token may do something: a pure function of its policies and the request.
+"""Authorization, as a pure function of a token's policies and the request.
 
-Of the rules about a resource the one with the exact name decides, else the one with the longest
-prefix, else the cluster's default. So `deny` on "a/" does not stop `write` on "a/b/". Where several
-policies have a rule for the same name, deny wins, then write, list, read (as in Consul,
-acl/policy_authorizer.go). The default never grants access to `acl`, which also covers snapshots:
-they contain every secret.
+A rule for the exact name takes precedence, then the longest matching prefix, then the cluster's
+default. Thus `deny` on "a/" does not stop `write` on "a/b/". Where several policies have a rule for
+the same name, deny wins, then write, list, read (as in Consul, acl/policy_authorizer.go). The
+default never grants access to `acl`, which also covers snapshots: they contain every secret.
 
 Any other resource is a feature, whose names are compared as "gpus/w1". A rule about "gpus" alone
 covers all of them.

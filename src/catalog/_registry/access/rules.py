@@ -21,10 +21,10 @@ from catalog._callers import Access
 from catalog._registry.access.hcl import Setting, read_settings
 
 NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")
-"""Resources whose rules are about names, or about all names that begin with a prefix."""
+"""Resources whose rules apply to a name or a name prefix."""
 
 UNNAMED: Final = ("acl", "keyring", "mesh", "operator", "peering")
-"""Resources with one access for the whole cluster."""
+"""Resources with a single, cluster-wide access level."""
 
 WITHOUT_EFFECT: Final = frozenset({"intentions", "sentinel"})
 """Settings of Consul's service mesh and enterprise edition: accepted, and never asked for."""
@@ -53,7 +53,7 @@ class Rule:
 
 
 class RulesError(ValueError):
-    """The text of a policy cannot be used. The policy was not stored."""
+    """A policy's rules are invalid. The policy was not stored."""
 
 
 def parse_rules(text: str) -> tuple[Rule, ...]:

@@ -52,7 +52,7 @@ def _check_secret(self: object, attribute: Attribute[Any], value: str) -> None:
 
 @frozen
 class Identity:
-    """The permissions that a service or a node needs, without a policy of its own."""
+    """The standard permissions for a service or node, granted without writing a policy."""
 
     kind: str = field(validator=in_(("service", "node")))
     """`service`: write this service and its sidecar, read all services and nodes.
@@ -61,11 +61,12 @@ class Identity:
     datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
     """The data centres in which the identity is valid; empty means all."""
     templated: bool = field(default=False, kw_only=True, validator=instance_of(bool))
-    """True if Consul's clients wrote it as a templated policy, and expect to read that."""
+    """True if a Consul client wrote the identity as a templated policy, and expects that form
+    back."""
 
     @property
     def name_and_rules(self) -> tuple[str, tuple[Rule, ...]]:
-        """The rules of the identity, under a name for explanations."""
+        """The identity's rules, as `(name, rules)`. The name appears in explanations."""
         read, write = Access.READ, Access.WRITE
         if self.kind == "service":
             rules: tuple[Rule, ...] = (
@@ -80,13 +81,13 @@ class Identity:
 
     @property
     def policy(self) -> Policy:
-        """The policy that the identity stands for."""
+        """The policy equivalent to this identity."""
         return _policy("", *self.name_and_rules, self.datacenters)
 
 
 @frozen
 class Policy:
-    """Rules with a name."""
+    """A named set of access rules."""
 
     id: str = field(validator=_check_id)
     name: str = field(validator=_check_policy_name)
@@ -146,13 +147,13 @@ def _unique(value: Any) -> tuple[Any, ...]:
 
 @frozen
 class AccessRole:
-    """A named set of policies and identities, for several tokens."""
+    """A named set of policies and identities that tokens can share."""
 
     id: str = field(validator=_check_id)
     name: str = field(validator=_check_policy_name)
     description: str = field(default="", converter=clip, validator=check_text)
     policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
-    """IDs. A command may have names in their place."""
+    """Policy IDs. Commands also accept policy names."""
     identities: tuple[Identity, ...] = field(default=(), converter=_unique)
     create_index: int = 0
     modify_index: int = 0
@@ -163,31 +164,31 @@ class Token:
     """An ACL token, which grants permissions to callers that present its secret."""
 
     accessor: str = field(validator=_check_id)
-    """Identifies the token in lists, logs and errors. It gives no access."""
+    """Identifies the token in lists, logs and errors. It grants no access."""
     secret: str = field(repr=False, validator=_check_secret)
     description: str = field(default="", converter=clip, validator=check_text)
     policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
-    """See `AccessRole.policies`."""
+    """Policy IDs. Commands also accept policy names."""
     roles: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
-    """IDs, like `policies`."""
+    """Role IDs. Commands also accept role names."""
     identities: tuple[Identity, ...] = field(default=(), converter=_unique)
     local: bool = field(default=False, validator=instance_of(bool))
     """True if the token is only valid in the data centre that stores it."""
     expires: float | None = field(default=None, converter=seconds, validator=optional(check_number))
-    """The time at which the token expires, in seconds since the epoch; `None`: never."""
+    """The expiry time in seconds since the epoch, or `None` if the token never expires."""
     created: float = 0.0
-    """The time of its creation, in seconds since the epoch."""
+    """The creation time in seconds since the epoch."""
     create_index: int = 0
     modify_index: int = 0
 
     def visible_to(self, caller: Caller) -> Token:
-        """Show the secret to its bearer, and to those who may write tokens."""
+        """Reveal the secret only to its bearer and to callers that may write tokens."""
         shown = self.accessor == caller.accessor or caller.may(Need("acl", WRITE))
         return self if shown else evolve_unchecked(self, secret=HIDDEN)
 
 
 ANONYMOUS: Final = Token(f"{RESERVED}02", "anonymous", "Anonymous Token")
-"""The token of callers that present none."""
+"""The token used for callers that do not present one."""
 
 
 @frozen
@@ -196,7 +197,7 @@ class ResolvedToken:
 
     token: Token
     policies: tuple[Policy, ...]
-    """Its own policies, those of its roles, and those of identities."""
+    """The policies attached directly, through roles and through identities."""
     roles: tuple[AccessRole, ...] = ()
 
     def visible_to(self, caller: Caller) -> ResolvedToken:
@@ -206,20 +207,20 @@ class ResolvedToken:
 
 @frozen
 class Bearer(Immutable):
-    """All that is needed to decide about the calls of one token, in one data centre."""
+    """Everything needed to authorize one token's calls in one data centre."""
 
     accessor: str
     policies: tuple[tuple[str, tuple[Rule, ...]], ...] = ()
-    """The name and the rules of each policy and identity that is valid there."""
+    """A `(name, rules)` pair for each policy and identity that is valid in the data centre."""
     default: Access = Access.DENY
-    """The access where no rule matches."""
+    """The access level if no rule matches."""
     expires: float | None = None
     """See `Token.expires`."""
 
 
 @frozen(kw_only=True)
 class Enforcement:
-    """Whether and how a data centre enforces tokens. The fields are those of `AccessConfig`."""
+    """Whether and how a data centre enforces tokens. The fields match `AccessConfig`."""
 
     enabled: bool = field(default=False, validator=instance_of(bool))
     default_policy: str = field(default="allow", validator=in_(tuple(DEFAULTS)))

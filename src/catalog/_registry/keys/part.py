@@ -1,16 +1,16 @@
 """Keys with values, and the locks that sessions hold on them.
 
-**Indexes.** Readers wait for the index of a key or of a prefix to grow. So a deletion must raise an
-index as well: it leaves a *tombstone*. When there are too many, the older half is swept away, and
-the highest index among them is the minimum of all absent keys and all prefixes from then on. So an
-index never decreases, unlike in Consul; a reader may get one answer without news.
+**Indexes.** Readers wait for the index of a key or of a prefix to increase, so a deletion must
+advance an index as well: it leaves a *tombstone*. When there are too many, the older half is swept
+away, and the highest index among them is the minimum of all absent keys and all prefixes from then
+on. Unlike in Consul, an index therefore never decreases, at the cost of one spurious wake-up.
 
 **Locks.** Any session can acquire a key without a holder. This increases the key's lock index,
 which is part of the fencing token. Tombstones keep the lock index too, and a sweep keeps the
-highest. So a key that is created again continues to count, and no token is ever repeated.
+highest. A recreated key thus continues the count, and no token is ever reused.
 
 **Lock-delays.** When a session ends without a release, its owner may not know that it has lost its
-locks. So no session can acquire them until the lock-delay is over (Chubby, Burrows 2006, section
+locks, so no session can acquire them until the lock-delay expires (Chubby, Burrows 2006, section
 2.4). Consul loses this delay with a restart or a new leader; here it is replicated.
 """
 
@@ -38,7 +38,7 @@ UNKNOWN_KEY: Final = "unknown key"
 LOCKED: Final = "locked"
 """Another session holds the key."""
 LOCK_DELAYED: Final = "lock delayed"
-"""The lock-delay of the last holder's session is not over."""
+"""The previous holder's lock delay has not expired."""
 NOT_HOLDER: Final = "not the holder"
 """The session does not hold the key."""
 
@@ -51,7 +51,7 @@ ANY_KEY: Final = "keys"
 
 @frozen
 class Tombstone:
-    """The remains of a deleted key, or the highest numbers of many."""
+    """The indexes left by a deleted key, or the maximum over many deleted keys."""
 
     index: int = 0
     """The index of the deletion."""
@@ -60,7 +60,7 @@ class Tombstone:
 
 @define
 class Keys(quorum.lowlevel.Expiring):
-    """The part of a registry that has the keys. It needs the part `sessions` for locks."""
+    """The registry part for the key-value store. Locks require the `sessions` part."""
 
     entries: Table[str, KeyValue] = Factory(Table)
     tombstones: Table[str, Tombstone] = Factory(Table)
@@ -70,7 +70,7 @@ class Keys(quorum.lowlevel.Expiring):
 
     @needs(lambda _self, key: Need("key", READ, key))
     def get(self, key: str) -> Reply[KeyValue | None]:
-        """Return a key with its value. Writes to other keys do not raise the index."""
+        """Return a key with its value. Writes to other keys do not advance the index."""
         check_key(key)
         if (entry := self.entries.get(key)) is not None:
             return reply(entry, entry.modify_index)
@@ -80,17 +80,17 @@ class Keys(quorum.lowlevel.Expiring):
     def items(self, prefix: str = "") -> Reply[tuple[KeyValue, ...]]:
         """Return the keys that start with a prefix, with their values, sorted.
 
-        Where there is no key, a change to any key answers a reader that waits: Consul's clients
-        poll several prefixes in turn, and would see changes late if an empty one took its timeout.
+        If no key matches, a change to any key wakes a blocked reader. Consul's clients poll several
+        prefixes in turn, and would see changes late if an empty prefix blocked until its timeout.
         """
         found, index = self._under(prefix)
         return reply(found, index if found else max(index, index_of(ANY_KEY)))
 
     @needs()
     def names(self, prefix: str = "", separator: str = "") -> Reply[tuple[str, ...]]:
-        """Like `items`, without the values.
+        """Return the keys that start with a prefix, sorted and without their values.
 
-        With a separator, each key ends at the first one after the prefix, and is returned once.
+        With `separator`, keys are cut at the first separator after the prefix, and deduplicated.
         """
         found = self.items(prefix)
         names = [entry.key for entry in found.value]
@@ -112,7 +112,7 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, key: Need("key", WRITE, key))
     @quorum.command
     def put(self, key: str, value: bytes, flags: int = 0, cas: int | None = None) -> int:
-        """Write a key; its holder stays the same. Return the index of the command."""
+        """Write a key without changing its lock holder. Return the log index."""
         check_write(key, value, flags, cas)
         old = self.entries.get(key)
         check_cas(cas, old, "key %r", key)
@@ -134,7 +134,7 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, key: Need("key", WRITE, key))
     @quorum.command
     def acquire(self, key: str, value: bytes, session: str, flags: int = 0) -> KeyValue:
-        """Write a key and hold it, if no other session does. Return it without its value."""
+        """Lock and write a key unless another session holds it. Return it without its value."""
         check_write(key, value, flags)
         require_session(session)
         old = self.entries.get(key)

@@ -52,11 +52,14 @@ def _check_cas(cas: int | None) -> None:
 
 @frozen
 class FencingToken:
-    """Proof of a lock. The protected resource refuses a lower `lock_index` than it has seen."""
+    """Proof of holding a lock.
+
+    The protected resource must reject any `lock_index` lower than the highest it has seen.
+    """
 
     key: str
     lock_index: int
-    """Increases with each new holder, also if the key was deleted in between."""
+    """Increases with each new holder, even if the key was deleted in between."""
     session: str
 
 
@@ -77,7 +80,7 @@ class KeyValue:
 
     @property
     def token(self) -> FencingToken:
-        """The fencing token of the present holder."""
+        """The fencing token of the current holder."""
         return FencingToken(self.key, self.lock_index, self.session)
 
     def visible_to(self, caller: Caller) -> KeyValue | None:

@@ -1,10 +1,10 @@
 """The definitions of health checks, as they are registered.
 
-`CheckState` has the results. The types are Consul's: the application reports
-to a TTL check, an alias check copies the status of another service or node, and the agent runs the
-probes of all others.
+`CheckState` holds the results. The types are Consul's: the application reports to a TTL check, an
+alias check copies the status of another service or node, and the agent runs the probes of all
+others.
 
-Durations are in seconds. Thresholds count results in a row.
+Durations are in seconds. Thresholds count consecutive results.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from catalog.limits import (
 
 ARGUMENTS_MAX = 64
 GOSSIP_CHECK = "serfHealth"
-"""The ID of the check that has the health of a node as gossip reports it; the same as in Consul."""
+"""The ID of the check that reflects a node's gossip health, as in Consul."""
 
 
 class Status(enum.Enum):
@@ -55,45 +55,47 @@ def worst(statuses: Iterable[Status]) -> Status:
 
 @frozen
 class Definition(quorum.Immutable):
-    """The fields of all checks."""
+    """The fields common to all checks."""
 
     KIND: ClassVar[str] = ""
     """Consul's name for the type."""
 
     id: str = field(default="", kw_only=True, validator=check_optional_name)
-    """Unique on the node. Empty: derived from the service's ID, see `Service.named_checks`."""
+    """The check's ID, unique on the node. By default it is derived from the service's ID; see
+    `Service.named_checks`."""
     name: str = field(default="", kw_only=True, converter=clip, validator=check_text)
-    """Shown to users. Empty: derived from the service's name."""
+    """A display name. By default it is derived from the service's name."""
     notes: str = field(default="", kw_only=True, converter=clip, validator=check_text)
-    """A description for people."""
+    """A human-readable description."""
     status: Status = field(default=Status.CRITICAL, kw_only=True, validator=instance_of(Status))
-    """The status until the first result; critical, so that a new service is not used too early."""
+    """The initial status. It defaults to critical, so that a new service is not used too early."""
     deregister_critical_after: float | None = field(
         default=None, kw_only=True, converter=seconds, validator=check_interval
     )
-    """Seconds after which the service of a critical check is removed; `None`: never."""
+    """Deregister the service once the check has been critical for this many seconds. Disabled by
+    default."""
 
 
 @frozen
 class TtlCheck(Definition):
-    """A check to which the application reports; critical after `ttl` seconds without a report."""
+    """A check that becomes critical if the application does not report for `ttl` seconds."""
 
     KIND: ClassVar[str] = "ttl"
 
     ttl: float = field(converter=seconds, validator=check_interval)
-    """The longest time between two reports."""
+    """The maximum time between reports, in seconds."""
 
 
 @frozen
 class AliasCheck(Definition):
-    """A check with the status of another service, or of a node."""
+    """A check that mirrors the status of another service or node."""
 
     KIND: ClassVar[str] = "alias"
 
     service_id: str = field(default="", validator=check_optional_name)
-    """Empty: the node."""
+    """The service to mirror. If empty, the check mirrors the node."""
     node: str = field(default="", validator=check_optional_name)
-    """Empty: the node on which the check is registered."""
+    """The target node. Defaults to the node on which the check is registered."""
 
     def __attrs_post_init__(self) -> None:
         if not self.service_id and not self.node:
@@ -105,22 +107,23 @@ class Probe(Definition):
     """The fields of checks that the agent runs."""
 
     interval: float = field(default=10.0, kw_only=True, converter=seconds, validator=check_interval)
-    """Seconds between the start of two probes."""
+    """Seconds from the start of one probe to the start of the next."""
     timeout: float = field(default=10.0, kw_only=True, converter=seconds, validator=check_interval)
-    """Seconds after which a probe without an answer is critical."""
+    """Seconds to wait for a response before the probe counts as critical."""
     success_before_passing: int = field(default=1, kw_only=True, validator=check_threshold)
-    """Successes in a row until the status becomes passing."""
+    """Consecutive successes required before the status becomes passing."""
     failures_before_warning: int | None = field(
         default=None, kw_only=True, validator=check_threshold
     )
-    """Failures in a row until the status becomes warning; `None`: it never does."""
+    """Consecutive failures required before the status becomes warning. If unset, this stage is
+    skipped."""
     failures_before_critical: int = field(default=1, kw_only=True, validator=check_threshold)
-    """Failures in a row until the status becomes critical."""
+    """Consecutive failures required before the status becomes critical."""
 
 
 @frozen
 class HttpCheck(Probe):
-    """A check by an HTTP request: 2xx passes, 429 warns, anything else is critical."""
+    """An HTTP check: 2xx is passing, 429 is a warning, and anything else is critical."""
 
     KIND: ClassVar[str] = "http"
 
@@ -135,9 +138,9 @@ class HttpCheck(Probe):
     tls_skip_verify: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """True to accept any certificate."""
     tls_server_name: str = field(default="", kw_only=True, validator=check_optional_name)
-    """The name that the certificate must have; empty: the host that is asked."""
+    """The name to verify in the certificate. Defaults to the target host."""
     follow_redirects: bool = field(default=True, kw_only=True, validator=instance_of(bool))
-    """False makes a redirect critical, for example one to a login page."""
+    """Follow redirects. If false, a redirect (to a login page, for example) is critical."""
 
 
 @frozen
@@ -147,22 +150,22 @@ class TcpCheck(Probe):
     KIND: ClassVar[str] = "tcp"
 
     address: str = field(validator=check_name)
-    """`host:port`, an IPv6 host in brackets."""
+    """The target `host:port`. An IPv6 host must be in brackets."""
 
 
 @frozen
 class UdpCheck(Probe):
-    """A check by a datagram: critical only if the host answers that the port is closed."""
+    """A UDP check, which is critical only if the host reports that the port is closed."""
 
     KIND: ClassVar[str] = "udp"
 
     address: str = field(validator=check_name)
-    """`host:port`, an IPv6 host in brackets."""
+    """The target `host:port`. An IPv6 host must be in brackets."""
 
 
 @frozen
 class GrpcCheck(Probe):
-    """A check by gRPC's health protocol (grpc.health.v1)."""
+    """A check that uses the gRPC health checking protocol (grpc.health.v1)."""
 
     KIND: ClassVar[str] = "grpc"
 
@@ -173,7 +176,7 @@ class GrpcCheck(Probe):
     tls_skip_verify: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """True to accept any certificate."""
     tls_server_name: str = field(default="", kw_only=True, validator=check_optional_name)
-    """The name that the certificate must have; empty: the host that is asked."""
+    """The name to verify in the certificate. Defaults to the target host."""
 
 
 def _check_arguments(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
@@ -185,15 +188,15 @@ def _check_arguments(self: object, attribute: Attribute[Any], value: tuple[objec
 
 @frozen
 class ScriptCheck(Probe):
-    """A check by a program: exit code 0 passes, 1 warns, any other is critical.
+    """A check that runs a program: exit code 0 is passing, 1 a warning, and any other critical.
 
-    Agents run scripts only with the setting `enable_script_checks`.
+    Agents run scripts only if `enable_script_checks` is set.
     """
 
     KIND: ClassVar[str] = "script"
 
     args: tuple[str, ...] = field(converter=strings, validator=_check_arguments)
-    """The program and its arguments; no shell interprets them."""
+    """The program and its arguments. No shell is involved."""
     timeout: float = field(default=30.0, kw_only=True, converter=seconds, validator=check_interval)
 
 

@@ -36,7 +36,7 @@ LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
 
 def is_host_name(name: str) -> bool:
-    """Return whether all resolvers can look up a name; registered names may have any text."""
+    """Return whether every resolver can look up a name. Registered names need not pass this."""
     return all(map(LABEL.fullmatch, name.split(".")))
 
 
@@ -67,7 +67,7 @@ check_threshold = integer_range(1, 1000, "a count of 1 to 1000")
 
 
 def check_tags(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-    """Refuse more tags than `TAGS_MAX`, or longer ones than `TAGS_CHARS_MAX` together."""
+    """Reject more than `TAGS_MAX` tags, or more than `TAGS_CHARS_MAX` characters in total."""
     if len(value) > TAGS_MAX:
         raise ValueError(f"{field_name(self, attribute)}: {len(value)} tags, at most {TAGS_MAX}")
     size = 0

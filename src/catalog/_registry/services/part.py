@@ -2,7 +2,7 @@
 
 Each command returns its index. With `cas` it is refused unless the node, service or check itself
 has this modify index; see `check_cas`. A token with write access to a node may also remove what is
-registered on it: so a service can be removed after its own token has ended.
+registered on it, so a service can be removed even if its own token is no longer valid.
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ Tags: TypeAlias = dict[str, tuple[str, ...]]
 
 @define(slots=False)
 class Services(ServiceTables):
-    """The part of a registry that knows where services run, and whether they work."""
+    """The registry part that tracks where services run and whether they are healthy."""
 
     # Queries. `near` names a node: the results nearest to it come first.
 
     @needs()
     def lookup(self, name: str, near: str = "", node_meta: Pairs = ()) -> Reply[View]:
-        """Return all instances of a service, also the unhealthy ones."""
+        """Return all instances of a service, including unhealthy ones."""
         view = self._view(name)
         if near or node_meta:
             found = (one for one in view.instances if has_meta(one.node, node_meta))
@@ -89,7 +89,10 @@ class Services(ServiceTables):
     def nodes(
         self, near: str = "", node_meta: Pairs = (), *, instances: bool = True
     ) -> Reply[tuple[NodeView, ...]]:
-        """Return all nodes, by name. Without their instances, changes of those end no wait."""
+        """Return all nodes, sorted by name.
+
+        Without `instances`, changes to instances do not wake a blocking query.
+        """
         found = (
             on.view(self._rows_on(on.node.name) if instances else ())
             for on in self._nodes_with(node_meta)
@@ -108,7 +111,7 @@ class Services(ServiceTables):
     def checks(
         self, near: str = "", node_meta: Pairs = (), *, status: Status | None = None
     ) -> Reply[tuple[NodeCheck, ...]]:
-        """Return all checks with a status, by node and ID; `None`: with any status."""
+        """Return the checks with a status (any, if `None`), sorted by node and ID."""
         nodes = {on.node.name: on for on in self._nodes_with(node_meta)}
         table = self.instance_rows
         rows = (table.scan() if status is None else table.where("statuses", status)).values()
@@ -126,7 +129,7 @@ class Services(ServiceTables):
 
     @needs(Need("keyring", WRITE))
     def agent_names(self) -> tuple[str, ...]:
-        """Return all nodes with an agent, even hidden ones: a new gossip key must reach them."""
+        """Return all agent nodes, even hidden ones, since a new gossip key must reach them."""
         return tuple(name for name, row in self.node_rows.scan().items() if row.health)
 
     # Reads for other parts, such as transactions. They hide nothing, and refuse what is unknown.
@@ -208,17 +211,17 @@ class Services(ServiceTables):
         update: bool = True,
         keep_identity: bool = False,
     ) -> int:
-        """Add a node, or replace its description; its services and health stay.
+        """Add a node or replace its description, keeping its services and health.
 
-        A node is also known by its ID. If that comes with a new name, the node of the former name
-        is removed with its services, unless its agent is alive: cloned machines can share an ID.
+        A node is also identified by its ID. If a known ID arrives with a new name, the old node and
+        its services are removed, unless its agent is alive: cloned machines can share an ID.
 
         Args:
             node: the description.
             cas: the modify index that the node must have.
-            update: false to leave a node that exists as it is.
-            keep_identity: true if a node that exists keeps its role, and its ID unless `node` has
-                one. Another ID is then refused while the node's agent is alive.
+            update: if false, leave an existing node unchanged.
+            keep_identity: keep an existing node's role, and its ID unless `node` specifies one. A
+                different ID is then refused while the node's agent is alive.
 
         """
         old, node = self._old_and_new(node, keep_identity=keep_identity)
@@ -254,8 +257,9 @@ class Services(ServiceTables):
         """Add a service to a known node, or replace the one with the same ID.
 
         As in Consul, this removes no check and changes no status. New checks start with the
-        `status` of their definition. With `keep_checks` the service also keeps the definitions that
-        it has: for callers that only know its description, such as a script that changes its tags.
+        `status` of their definition. With `keep_checks` the service also keeps its existing check
+        definitions. This suits callers that know only its description, such as a script that
+        changes its tags.
         """
         on, old = self._require_node(node), self._instance_to_change(node, service.id)
         _require_raft(service)
@@ -292,7 +296,7 @@ class Services(ServiceTables):
     def register_check(
         self, node: str, check: CheckState, service_id: str = "", *, cas: int | None = None
     ) -> int:
-        """Add or replace a check that no agent runs: of a service, or else of the node itself."""
+        """Add or replace a service or node check that no agent runs."""
         on = self._require_node(node)
         owner: Owner | None = self._instance_to_change(node, service_id) if service_id else on
         if owner is None:
@@ -312,7 +316,7 @@ class Services(ServiceTables):
     def deregister_check(self, node: str, check_id: str, *, cas: int | None = None) -> int:
         """Remove a check. An unknown one is an error only with `cas`.
 
-        One that is part of its service's definition returns when the service is registered again.
+        A check that is part of a service's definition reappears when the service is re-registered.
         """
         found = self._check_to_change(node, check_id)
         _check_removal(cas, found and found[1], _CHECK, check_id, node)
@@ -345,7 +349,7 @@ class Services(ServiceTables):
     @needs(_needs_for_agent)
     @quorum.command
     def register_agent(self, node: Node, service: Service | None = None) -> int:
-        """Register the node of a living agent, and for a server also its service."""
+        """Register the node of a live agent, and for a server also its service."""
         self.register_node(node)
         self.set_node_health(node.name, ALIVE.status, ALIVE.output)
         if service is not None:
@@ -362,13 +366,14 @@ class Services(ServiceTables):
         *,
         retag: bool = True,
     ) -> int:
-        """Give a service exactly this definition and these checks, as its agent has them.
+        """Replace a service's definition and checks with exactly what its agent has.
 
-        A check that another service on the node has moves to this one.
+        A check that belongs to another service on the node is moved to this one.
 
         Args:
             node: the name of a known node.
-            service: `None` to give the node itself these checks; its health by gossip stays.
+            service: the service, or `None` to set the node's own checks. Gossip health is
+                unaffected.
             checks: the checks with their results.
             retag: false to keep the stored tags, if the service has `enable_tag_override`.
 

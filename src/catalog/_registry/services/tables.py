@@ -3,10 +3,10 @@
 Four rules are the same as in Consul:
 
 * A change sets the index of the changed value, and of all instances that include it.
-* A write without an effect changes no index, so that it can be repeated without waking readers.
+* A write without an effect changes no index, so that it can be retried without waking readers.
 * Each service with instances has its own index, so that readers wake for their service only.
-* Names and IDs are found in any case. The exact spelling is preferred, because agents may have
-  names and IDs that differ in case alone.
+* Names and IDs are case-insensitive. The exact spelling is preferred, because agents may have names
+  and IDs that differ in case alone.
 """
 
 from __future__ import annotations
@@ -51,27 +51,27 @@ class NodeRow:
 
     node: Node
     health: CheckState | None
-    """`None` for a node without an agent."""
+    """The node's gossip health, or `None` if it has no agent."""
     checks: tuple[CheckState, ...]
     modify_index: int
 
     @property
     def states(self) -> States:
-        """All checks, including the health."""
+        """All of the node's checks, including gossip health."""
         return {state.id: state for state in (self.health, *self.checks) if state is not None}
 
     @property
     def lower_name(self) -> str:
-        """Finds the node in any case."""
+        """The index key for case-insensitive lookup by name."""
         return self.node.name.lower()
 
     @property
     def lower_id(self) -> str:
-        """Finds the node under a former name."""
+        """The index key for lookup by ID, which finds a renamed node."""
         return self.node.id.lower()
 
     def view(self, rows: Iterable[InstanceRow] = ()) -> NodeView:
-        """Return the node with these of its instances."""
+        """Return a view of the node with the given instances."""
         indexes = self.node.create_index, self.modify_index
         return NodeView(self.node, self.health, *indexes, tuple(map(self.join, rows)), self.checks)
 
@@ -83,7 +83,7 @@ class NodeRow:
 
 @frozen
 class InstanceRow:
-    """A service with its checks. It has only the name of its node, so that snapshots stay small."""
+    """A service and its checks. It refers to its node by name, to keep snapshots small."""
 
     node: str
     service: Service
@@ -97,23 +97,23 @@ class InstanceRow:
 
     @property
     def lower_name(self) -> str:
-        """Finds the instances of a service in any case."""
+        """The index key for case-insensitive lookup by service name."""
         return self.service.name.lower()
 
     @property
     def lower_key(self) -> set[tuple[str, str]]:
-        """Finds an ID with capitals in any case. The usual IDs, without any, cost no memory."""
+        """Index keys for case-insensitive ID lookup. Empty for lower-case IDs, to save memory."""
         lower = self.service.id.lower()
         return set() if lower == self.service.id else {(self.node, lower)}
 
     @property
     def check_keys(self) -> set[tuple[str, str]]:
-        """Finds the service of a check in any case."""
+        """Index keys for case-insensitive lookup by check ID."""
         return {(self.node, state.id.lower()) for state in self.checks}
 
     @property
     def statuses(self) -> set[Status]:
-        """Finds the checks with a status."""
+        """Index keys for lookup by check status."""
         return {state.status for state in self.checks}
 
     @property
@@ -132,7 +132,7 @@ class ServiceTables:
 
     node_rows: Table[str, NodeRow] = Factory(Table)
     instance_rows: Table[tuple[str, str], InstanceRow] = Factory(Table)
-    """By the node's name and the service's ID."""
+    """The instances, keyed by `(node name, service ID)`."""
 
     def _find_node(self, name: str) -> NodeRow | None:
         if (row := self.node_rows.get(name)) is not None:

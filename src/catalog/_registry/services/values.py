@@ -50,7 +50,7 @@ def _checks(value: Iterable[Check]) -> tuple[Check, ...]:
 
 @frozen
 class Weights:
-    """The share of requests that an instance should get, by its status."""
+    """An instance's relative share of requests, depending on its status."""
 
     passing: int = field(default=1, validator=check_weight)
     warning: int = field(default=1, validator=check_weight)
@@ -58,7 +58,7 @@ class Weights:
 
 @frozen
 class ServiceAddress:
-    """Another address of a service, for consumers in another network (`lan`, `wan`, ...)."""
+    """An additional service address for consumers on another network (`lan`, `wan`, ...)."""
 
     address: str = field(validator=check_address)
     port: int = field(default=0, validator=check_port)
@@ -77,45 +77,45 @@ class Service(quorum.Immutable):
     """An instance of a service, as it is registered on a node."""
 
     name: str = field(validator=check_name)
-    """The name by which consumers look it up."""
+    """The name that consumers look up."""
     id: str = field(
         default=Factory(lambda self: self.name, takes_self=True), validator=check_service_id
     )
-    """Unique on the node; the default is the name."""
+    """The instance's ID, unique on the node. Defaults to the name."""
     address: str = field(default="", validator=check_address)
-    """Empty: the node's address."""
+    """The instance's host. Defaults to the node's address."""
     port: int = field(default=0, validator=check_port)
-    """The port at which the instance listens; 0: none."""
+    """The port that the instance listens on, or 0 for none."""
     tags: tuple[str, ...] = field(default=(), converter=strings, validator=check_tags)
     """Labels by which consumers select instances."""
     meta: Mapping[str, str] = mapping_field()
     """Metadata for consumers."""
     checks: tuple[Check, ...] = field(default=(), converter=_checks)
     weights: Weights = field(default=EVEN, validator=instance_of(Weights))
-    """The weights in DNS SRV records while the instance is passing, and while it has a warning."""
+    """The DNS SRV weights for the passing and warning states."""
     tagged_addresses: Mapping[str, ServiceAddress] = field(
         factory=dict,
         converter=frozen_mapping,
         validator=deep_mapping(check_text, instance_of(ServiceAddress)),
         hash=False,
     )
-    """Further addresses by name, each with `address` and `port`."""
+    """Additional addresses by name, each with `address` and `port`."""
     enable_tag_override: bool = field(default=False, validator=instance_of(bool))
-    """True if others may change the tags in the catalog; the agent then keeps their change."""
+    """Allow others to change the tags in the catalog without the agent reverting them."""
     kind: str = field(default="", validator=check_optional_name)
-    """Empty for ordinary services. Consul's other kinds are stored, and have no effect."""
+    """Empty for ordinary services. Consul's other kinds are stored but have no effect."""
     terminating: bool = field(default=False, validator=instance_of(bool))
-    """True while the instance is drained: it serves its present clients and gets no new ones."""
+    """True while the instance is draining: it serves existing clients but gets no new ones."""
     extensions: Mapping[str, str] = mapping_field(check_extensions)
-    """JSON texts by name that an interface keeps with the service, such as Consul's `Proxy`. The
-    registry stores them and never reads them."""
+    """Named JSON strings that an interface attaches to the service, such as Consul's `Proxy`. They
+    are opaque to the registry."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)
-    """The indexes of the registration and the last change of the service, without its checks. The
-    registry sets both, and ignores them when it compares services."""
+    """The index of the last change to the service, excluding its checks. The registry sets this and
+    `create_index`, and ignores both when comparing services."""
     replication: str = field(default=RAFT, kw_only=True)
-    """`raft`: the servers store the instance, which needs a majority of them. `gossip`: its agent
-    publishes it to all agents, which needs no server; see docs/tutorials/registry.md."""
+    """With `raft`, the servers store the instance, which requires a quorum. With `gossip`, its
+    agent publishes it to all agents, which requires no server; see docs/tutorials/registry.md."""
 
     @replication.validator
     def _check_replication(self, _attribute: Attribute[Any], value: object) -> None:
@@ -135,7 +135,7 @@ class Service(quorum.Immutable):
     def named_checks(self) -> dict[str, Check]:
         """Return the checks by ID, in order.
 
-        As in Consul, the only check without an ID gets `service:<id>`; of several, each gets
+        As in Consul, a check without an ID is named `service:<id>`, or if there are several,
         `service:<id>:<n>`, counted from 1.
         """
         if len(self.checks) == 1:
@@ -146,12 +146,12 @@ class Service(quorum.Immutable):
         }
 
     def without_credentials(self) -> Service:
-        """Return this service with the `public_check` of each of its checks."""
+        """Return a copy with any credentials removed from its checks."""
         checks = tuple(map(public_check, self.checks))
         return self if checks == self.checks else evolve_unchecked(self, checks=checks)
 
     def visible_to(self, caller: Caller) -> Service | None:
-        """See `Caller.visible`. Only those who may register it again see its credentials."""
+        """Filter as in `Caller.visible`. Seeing credentials requires permission to register."""
         if not caller.may_read("service", self.name):
             return None
         return self if caller.may(Need("service", WRITE, self.name)) else self.without_credentials()
@@ -163,7 +163,7 @@ class Node(quorum.Immutable):
 
     name: str = field(validator=check_name)
     address: str = field(validator=check_address)
-    """Empty for a node that is registered without one."""
+    """The node's address, or empty if it was registered without one."""
     meta: Mapping[str, str] = mapping_field()
     role: Role = field(default=Role.CLIENT, validator=instance_of(Role))
     datacenter: str = field(default="dc1", validator=check_name)
@@ -190,7 +190,7 @@ class CheckState(quorum.Immutable):
     status: Status = field(validator=instance_of(Status))
     output: str = field(default="", validator=check_text)
     name: str = field(default=Factory(_default_name, takes_self=True), validator=check_text)
-    """Shown to users; by default the ID."""
+    """A display name. Defaults to the ID."""
     notes: str = field(default="", validator=check_text)
     kind: str = field(default="", validator=check_optional_name)
     """The type of the check: `ttl`, `http`, ...; empty if no agent runs it."""
@@ -198,7 +198,7 @@ class CheckState(quorum.Immutable):
     """See `Service.extensions`."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)
-    """Comparisons ignore both indexes."""
+    """The index of the last change. Comparisons ignore this and `create_index`."""
 
     @classmethod
     def begin(cls, id: str, check: Check, service: str) -> CheckState:
@@ -215,7 +215,7 @@ class CheckState(quorum.Immutable):
         )
 
     def clipped(self) -> CheckState:
-        """Return this state with texts of at most `OUTPUT_CHARS_MAX` characters."""
+        """Return a copy with its strings truncated to `OUTPUT_CHARS_MAX` characters."""
         if max(len(self.output), len(self.name), len(self.notes)) <= OUTPUT_CHARS_MAX:
             return self
         texts = {name: clip(getattr(self, name)) for name in ("output", "name", "notes")}
@@ -234,14 +234,14 @@ class Instance(quorum.Immutable):
     node: Node
     service: Service
     node_health: CheckState | None
-    """The node's health by gossip; `None` for external nodes, which have no agent."""
+    """The node's gossip health, or `None` for external nodes, which have no agent."""
     checks: tuple[CheckState, ...]
     """The service's checks: first those of `service.named_checks()`, then the others by ID."""
     create_index: int
     modify_index: int
     """Index of the last change to anything in this value, including node and checks."""
     node_checks: tuple[CheckState, ...] = ()
-    """The other checks of the node, by ID."""
+    """The node's checks other than gossip health, sorted by ID."""
 
     @property
     def status(self) -> Status:
@@ -250,13 +250,13 @@ class Instance(quorum.Immutable):
 
     @property
     def all_checks(self) -> tuple[CheckState, ...]:
-        """The checks of the node, with its health first, and then those of the service."""
+        """The node's checks, gossip health first, followed by the service's checks."""
         checks = self.node_checks + self.checks
         return checks if self.node_health is None else (self.node_health, *checks)
 
     @property
     def healthy(self) -> bool:
-        """True if new clients may use the instance: all checks pass, and it is not drained."""
+        """True if new clients may use the instance: all checks pass, and it is not draining."""
         for state in self.node_checks + self.checks:
             if state.status is not PASSING:
                 return False
@@ -265,12 +265,12 @@ class Instance(quorum.Immutable):
 
     @property
     def address(self) -> str:
-        """The address of the service, or that of its node."""
+        """The service's address, falling back to its node's."""
         return self.service.address or self.node.address
 
     @property
     def key(self) -> tuple[str, str]:
-        """The node's name and the service's ID; unique among all instances."""
+        """`(node name, service ID)`, which uniquely identifies the instance."""
         return (self.node.name, self.service.id)
 
     def visible_to(self, caller: Caller) -> Instance | None:
@@ -287,14 +287,14 @@ class NodeView:
 
     node: Node
     health: CheckState | None
-    """`None` for external nodes, which have no agent."""
+    """The node's gossip health, or `None` for external nodes, which have no agent."""
     create_index: int
     modify_index: int
     """Index of the last change to the node and its checks; instances have their own."""
     instances: tuple[Instance, ...] = ()
-    """Ordered by service id."""
+    """The node's instances, sorted by service ID."""
     checks: tuple[CheckState, ...] = ()
-    """The other checks of the node, by ID."""
+    """The node's checks other than gossip health, sorted by ID."""
 
     def visible_to(self, caller: Caller) -> NodeView | None:
         """See `Caller.visible`."""
@@ -311,7 +311,7 @@ class NodeCheck:
 
     node: Node
     service: Service | None
-    """`None` for a check of the node."""
+    """The check's service, or `None` for a node check."""
     state: CheckState
 
     def visible_to(self, caller: Caller) -> NodeCheck | None:
@@ -327,12 +327,13 @@ class View(quorum.Immutable):
     """The instances of a service at an index, sorted by node and ID."""
 
     index: int
-    """Increases when this service changes; while it has instances, only then."""
+    """Increases when this service changes. While the service has instances, nothing else advances
+    it."""
     name: str
     instances: tuple[Instance, ...]
 
     def select(self, *, healthy: bool = False, tag: str | None = None) -> View:
-        """Return a view with the instances that are healthy, or that have a tag."""
+        """Return a view filtered by health or tag."""
         if not healthy and tag is None:
             return self
         instances = [
@@ -344,7 +345,7 @@ class View(quorum.Immutable):
         return self if is_all else View(self.index, self.name, tuple(instances))
 
     def visible_to(self, caller: Caller) -> View:
-        """See `Caller.visible`. Nobody may take a missing permission for a missing service."""
+        """Filter as in `Caller.visible`, but never make a hidden service look absent."""
         if caller.reads_all("node", "service"):
             return self
         caller.disclose()
@@ -370,20 +371,20 @@ class ChangeKind(enum.Enum):
 
 @frozen
 class Change:
-    """A change of one instance of a service."""
+    """A change to one instance of a service."""
 
     index: int
     kind: ChangeKind
     instance: Instance
-    """The new state; the last one if the instance was removed."""
+    """The instance's new state, or its last state if it was removed."""
 
 
 @frozen
 class Answer(View):
-    """The instances of a service, with the age of this information."""
+    """The result of a lookup: a service's instances, and how stale the result is."""
 
     age: float = 0.0
-    """Seconds since the server's replica was last known to be current; 0: it is current."""
+    """Seconds since the server's replica was last known to be current, or 0 if it is current."""
     cached: bool = False
     """True if the agent answered from its cache."""
     partial: bool = False

@@ -1,1 +1,1 @@
-"""Sessions, which end with their time to live, their node or one of their checks."""
+"""Sessions, whose lifetime is tied to a TTL, a node and its checks."""

@@ -1,8 +1,8 @@
 """The sessions, with their commands and queries.
 
-A session ends when it is destroyed, when it is not renewed, when its node is deregistered, and when
-one of its checks becomes critical or is deregistered. Other parts learn of that by the event
-`session_ended`, and release its keys, for example.
+A session ends when it is destroyed or expires, when its node is deregistered, or when one of its
+checks becomes critical or is deregistered. Other parts react to the `session_ended` event, for
+example by releasing the session's keys.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ ANY_SESSION: Final = "sessions"
 
 @define
 class Sessions(quorum.lowlevel.Expiring):
-    """The part of a registry that has the sessions. It needs the part `services`."""
+    """The registry part that stores sessions. Requires the `services` part."""
 
     rows: Table[str, SessionRecord] = Factory(Table)
     timers: Timers = Factory(Timers)
 
     @needs()
     def get(self, session: str) -> Reply[SessionRecord | None]:
-        """Return a session."""
+        """Return a session by ID. The reply's value is `None` if it does not exist."""
         row = self.rows.get(session)
         return reply(row, index_of(f"session/{session}") if row is None else row.modify_index)
 
@@ -89,7 +89,7 @@ class Sessions(quorum.lowlevel.Expiring):
     @needs(_needs_to_change)
     @quorum.command
     def renew(self, session: str) -> SessionRecord | None:
-        """Keep a session alive for another TTL, and return it; `None`: it has ended."""
+        """Renew a session for another TTL and return it, or `None` if it no longer exists."""
         row = self.rows.get(session)
         if row is not None and row.ttl is not None:
             self.timers.start_lease(session, GRACE_FACTOR * row.ttl)
@@ -98,7 +98,7 @@ class Sessions(quorum.lowlevel.Expiring):
     @needs(_needs_to_change)
     @quorum.command
     def destroy(self, session: str) -> int:
-        """End a session; an unknown one is not an error."""
+        """Destroy a session; an unknown one is not an error."""
         if (row := self.rows.pop(session)) is not None:
             self.timers.stop(session)
             note_end(f"session/{session}")

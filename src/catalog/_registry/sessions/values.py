@@ -33,7 +33,7 @@ check_lock_delay = duration_range(0, LOCK_DELAY_SECONDS_MAX, f"{LOCK_DELAY_SECON
 
 
 class Behaviour(enum.Enum):
-    """The way in which a session gives up its keys when it ends."""
+    """What happens to a session's keys when it ends."""
 
     RELEASE = "release"
     DELETE = "delete"
@@ -41,7 +41,7 @@ class Behaviour(enum.Enum):
 
 @frozen
 class SessionRecord:
-    """A session. It ends with its node, with one of its checks, or with its TTL."""
+    """A session, whose lifetime is tied to its node, its checks and its TTL."""
 
     id: str = field(validator=check_name)
     """A UUID that the client chooses."""
@@ -49,14 +49,14 @@ class SessionRecord:
     name: str = field(default="", converter=clip, validator=check_text)
     behaviour: Behaviour = field(default=Behaviour.RELEASE, validator=instance_of(Behaviour))
     ttl: float | None = field(default=None, converter=seconds, validator=check_ttl)
-    """Seconds without a renewal after which the session may end; it ends before twice that time."""
+    """The time to live in seconds. Without renewal, the session expires after one to two TTLs."""
     lock_delay: float = field(default=15.0, converter=seconds, validator=check_lock_delay)
-    """Seconds after its end for which no session can acquire keys that it had not released."""
+    """How long unreleased keys cannot be acquired after the session ends, in seconds."""
     node_checks: tuple[str, ...] = field(
         default=(GOSSIP_CHECK,), converter=strings, validator=check_names
     )
     service_checks: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
-    """IDs of checks; the session ends when one of them becomes critical or is deregistered."""
+    """Check IDs. The session is invalidated if any of them becomes critical or is deregistered."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -72,7 +72,7 @@ class SessionRecord:
 
     @property
     def checks_on_node(self) -> frozenset[tuple[str, str]]:
-        """The node with the ID of each check, by which a lost check finds its sessions."""
+        """`(node, check ID)` pairs, used to find the sessions that depend on a failed check."""
         return frozenset((self.node, check_id) for check_id in self.checks)
 
     def visible_to(self, caller: Caller) -> SessionRecord | None:

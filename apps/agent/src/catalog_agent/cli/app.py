@@ -65,8 +65,8 @@ catalog kv put greeting hello       write a key
 catalog watch web                   follow the instances of a service
 catalog lock nightly ./nightly.sh   run a program while holding a lock
 ```
-Exit status: 0 success; 1 the command failed; 2 wrong usage; 3 the agent could not start; 4 no agent
-answers; 5 the lock was not free in time; 6 the lock was lost; 7 the registry has items that
+Exit status: 0 success; 1 the command failed; 2 usage error; 3 the agent could not start; 4 no agent
+responded; 5 timed out waiting for the lock; 6 the lock was lost; 7 the registry has items that
 the imported Consul lacks; 129, 130, 143 interrupted (SIGHUP, SIGINT, SIGTERM).
 """
 

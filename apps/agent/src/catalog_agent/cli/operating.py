@@ -22,9 +22,9 @@ operator = App(name="operator", help="Inspect and manage the servers.")
 event = App(name="event", help="Send and list user events.")
 keyring = App(name="keyring", help="Manage the gossip encryption keys of all agents.")
 
-Key: TypeAlias = Annotated[Input, Parameter(help="As base64; '-' reads it from standard input.")]
+Key: TypeAlias = Annotated[Input, Parameter(help="The key in base64, or '-' for standard input.")]
 OfWan: TypeAlias = Annotated[bool, Parameter(help="Use the keys of the WAN gossip pool.")]
-Force: TypeAlias = Annotated[bool, Parameter(help="Even if nodes that are down get locked out.")]
+Force: TypeAlias = Annotated[bool, Parameter(help="Proceed even if this locks out failed nodes.")]
 
 operator.command(health)
 

@@ -121,7 +121,7 @@ Names: TypeAlias = Annotated[tuple[str, ...], _many(str, "NAME")]
 Input: TypeAlias = Annotated[str, Parameter(allow_leading_hyphen=True, validator=_check_no_flag)]
 """An argument that may be `-`, for standard input."""
 Stale: TypeAlias = Annotated[
-    bool, Parameter(help="Let any server answer, even without a leader; it may be out of date.")
+    bool, Parameter(help="Allow a stale read from any server, even without a leader.")
 ]
 
 

@@ -16,7 +16,7 @@ from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Address, Index, Name, Names, Pairs, Seconds, at_most_one
 from catalog_agent.exit_status import USAGE, Failure, sentence
 
-services = App(name="services", help="List the services; register and remove those of the agent.")
+services = App(name="services", help="List, register, deregister and drain services.")
 
 
 @services.default

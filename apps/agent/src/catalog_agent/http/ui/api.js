@@ -42,7 +42,7 @@ export async function request(path, parameters = {}, { signal, ...options } = {}
     });
     text = await response.text();
   } catch {
-    throw new Error("The agent does not answer.");
+    throw new Error("The agent is not responding.");
   }
   const { ok, status, headers } = response;
   if (status === 404) return { data: null, headers };
@@ -58,7 +58,7 @@ async function follow(path, parameters, { every, signal }, update) {
   while (!signal.aborted) {
     const pause = sleep(every ? every * 1000 : PAUSE_MS);
     const late = setTimeout(
-      () => update({ error: new Error("The agent takes too long to answer.") }),
+      () => update({ error: new Error("The agent is taking too long to respond.") }),
       (ANSWER_SECONDS + (position.wait ? WAIT_SECONDS : 0)) * 1000,
     );
     try {

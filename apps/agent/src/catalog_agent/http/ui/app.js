@@ -29,7 +29,7 @@ function Token() {
     <summary>${token.get() ? "Change token" : "Enter token"}</summary>
     <form onSubmit=${submit}>
       <label
-        >Access token (empty: none)<input name="secret" type="password" autocomplete="off"
+        >Access token (leave empty for none)<input name="secret" type="password" autocomplete="off"
       /></label>
       <button>Use token</button>
     </form>
@@ -38,12 +38,12 @@ function Token() {
 
 /** Returns the reason why the page may not show the present state, if there is one. */
 function notice({ data, error, received }) {
-  if (error?.status === 403) return `Access is denied: ${error.message}. Enter a valid token.`;
-  if (error && !data) return `There is no data yet. ${error.message}`;
+  if (error?.status === 403) return `Access denied: ${error.message}. Enter a valid token.`;
+  if (error && !data) return `No data yet. ${error.message}`;
   if (error)
-    return html`This page is outdated: its data is from <${Time} ms=${received} />. ${error.message}`;
+    return html`This page is out of date. Last update: <${Time} ms=${received} />. ${error.message}`;
   if (data && !data.leader && !data.serverless)
-    return "There is no leader. Nothing can be written, and the health of services may be outdated.";
+    return "There is no leader. Writes are unavailable, and service health may be stale.";
 }
 
 function Datacenters({ names, chosen, view }) {

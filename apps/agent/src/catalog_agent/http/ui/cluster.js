@@ -31,7 +31,7 @@ function Majority({ overview: { servers, leader } }) {
   const alive = voters.filter((one) => !["failed", "left"].includes(one.role)).length;
   if (!leader || alive === voters.length || alive !== Math.floor(voters.length / 2) + 1) return null;
   return html`<p class="notice warning">
-    <b>Only ${alive} of ${voters.length} voting servers are alive.</b> If one more fails, the majority is lost and nothing can be written.
+    <b>Only ${alive} of ${voters.length} voting servers are alive.</b> If one more fails, the cluster loses quorum and cannot accept writes.
   </p>`;
 }
 
@@ -47,17 +47,17 @@ function Figures({ overview: { nodes, services, problems, leader, term, failure_
   const figures = {
     [term ? `Leader in term ${term}` : "Leader"]: leader ?? "none",
     ...(failure_tolerance !== null && {
-      "Servers that may still fail": html`<span class=${failure_tolerance ? "" : "warning"}>${failure_tolerance}</span>`,
+      "Failure tolerance": html`<span class=${failure_tolerance ? "" : "warning"}>${failure_tolerance}</span>`,
     }),
-    "Nodes without problems": share(
+    "Healthy nodes": share(
       nodes.filter((one) => one.status === "passing").length,
       nodes.length,
     ),
-    "Services without problems": share(
+    "Healthy services": share(
       registered.filter((one) => !one.cause && !troubled.has(one.name)).length,
       registered.length,
     ),
-    "Instances passing now": share(sum("passing"), sum("passing") + sum("warning") + sum("critical")),
+    "Passing instances": share(sum("passing"), sum("passing") + sum("warning") + sum("critical")),
   };
   return html`<dl class="figures">
     ${Object.entries(figures).map(
@@ -81,7 +81,7 @@ function Servers({ overview: { servers, raft_event, events, time_ms, operator } 
     lag === null || role === "leader" ? "–" : `${lag} ${lag === 1 ? "entry" : "entries"}`,
     contact === null || role === "leader" ? "–" : ago(contact),
   ];
-  return html`<${Panel} title="Servers" aside=${servers.length > 0 && !operator && "The lag needs operator:read"}>
+  return html`<${Panel} title="Servers" aside=${servers.length > 0 && !operator && "Viewing lag requires operator:read"}>
     <div role="status">
       ${change && html`<p class="faint">Latest change: at <${Time} ms=${change.time_ms} /> ${change.text}${change.cause && `; ${change.cause}`}.</p>`}
     </div>
@@ -89,7 +89,7 @@ function Servers({ overview: { servers, raft_event, events, time_ms, operator } 
       columns=${["Server", "Role", "Term", "Lag", "Last contact"]}
       rows=${servers}
       cells=${cells}
-      empty="No server is visible."
+      empty="No servers are visible."
     />
   <//>`;
 }
@@ -112,7 +112,7 @@ function Nodes({ nodes }) {
       rows=${nodes}
       cells=${cells}
       first=${20}
-      empty="No node is visible."
+      empty="No nodes are visible."
     />
   <//>`;
 }
@@ -133,7 +133,7 @@ export function Cluster({ overview, datacenters, parameters }) {
   const others = datacenters.filter((name) => name !== overview.datacenter);
   const event = ({ key, ...one }) =>
     html`<li title=${one.cause}><${Time} ms=${one.time_ms} /><${Finding} ...${one} /></li>`;
-  return html` ${!overview.nodes.length && html`<p class="notice warning">No node is visible. If access control is enabled, enter a token that may read nodes and services.</p>`}
+  return html` ${!overview.nodes.length && html`<p class="notice warning">No nodes are visible. If access control is enabled, enter a token that may read nodes and services.</p>`}
     <${Problems} ...${overview}><${Majority} overview=${overview} /><//>
     <${Figures} overview=${overview} />
     <div class="columns">
@@ -144,7 +144,7 @@ export function Cluster({ overview, datacenters, parameters }) {
       </div>
       <div>
         <${Servers} overview=${overview} />
-        <${Panel} title="Latest events" aside=${html`<a href=${link("history")}>All events</a>`}>
+        <${Panel} title="Recent events" aside=${html`<a href=${link("history")}>All events</a>`}>
           <ol class="events">
             ${overview.events.map((one) => event(inContext(one, overview.events)))}
           </ol>

@@ -25,14 +25,14 @@ function Conflict({ stored, overwrite }) {
   return html`<div class="notice warning" role="alert">
     <p>
       Another client ${stored.index ? "changed" : "deleted"} this key while you were editing. Your
-      text is not saved.
+      changes have not been saved.
     </p>
     ${
       stored.index > 0 &&
       html`<p>The stored value is now:</p>
         <pre>${stored.text ?? "(binary)"}</pre>`
     }
-    <p><button onClick=${overwrite}>Replace it with my text</button></p>
+    <p><button onClick=${overwrite}>Overwrite with my changes</button></p>
   </div>`;
 }
 
@@ -95,7 +95,7 @@ function Form({ name, entry }) {
 export function Editor({ name }) {
   const live = useLive(keyPath(name), { stale: true });
   const aside = live.data
-    ? `Changed at index ${live.data[0].ModifyIndex}`
+    ? `Modified at index ${live.data[0].ModifyIndex}`
     : live.data === null && "New key";
   return html`<${Panel} title=${name} aside=${aside}>
     <${Loaded} live=${live}>${(found) => html`<${Form} name=${name} entry=${found?.[0]} />`}<//>

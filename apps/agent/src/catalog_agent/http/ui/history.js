@@ -41,7 +41,7 @@ export function Events({ events, service }) {
     rows=${events}
     cells=${cells}
     first=${Infinity}
-    empty="No event matches."
+    empty="No matching events."
   />`;
 }
 

@@ -46,15 +46,15 @@ function Locks({ after }) {
     session.node,
     since_ms ? html`<${Time} ms=${since_ms} />` : "unknown",
     ends_ms
-      ? html`<${Time} ms=${ends_ms} /> unless it is renewed`
-      : "when it is released, or its session ends",
+      ? html`<${Time} ms=${ends_ms} /> unless renewed`
+      : "on release, or when its session ends",
   ];
   return html`<${Panel}
     title="Locks"
-    aside=${html`<a href=${link("history", { kind: "lock" })}>Earlier holders</a>`}
+    aside=${html`<a href=${link("history", { kind: "lock" })}>Previous holders</a>`}
   >
     <${Loaded} live=${live}>
-      ${(rows) => html`<${Table} columns=${["Key", "Holder", "Node", "Since", "Ends"]} rows=${rows} cells=${cells} empty="No lock is held." />`}
+      ${(rows) => html`<${Table} columns=${["Key", "Holder", "Node", "Held since", "Expires"]} rows=${rows} cells=${cells} empty="No locks are held." />`}
     <//>
   <//>`;
 }
@@ -66,7 +66,7 @@ function Sessions({ after }) {
     one.Node,
     one.TTL || "none",
     [...one.NodeChecks, ...(one.ServiceChecks ?? []).map((check) => check.ID)].join(", ") || "none",
-    `keys are ${one.Behavior}d, and blocked for ${one.LockDelay / 1e9} s`,
+    `keys are ${one.Behavior}d, with a lock delay of ${one.LockDelay / 1e9} s`,
   ];
   return html`<${Panel} title="Sessions">
     <${Loaded} live=${live}>

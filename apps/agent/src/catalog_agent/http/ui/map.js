@@ -120,7 +120,7 @@ export function NodeMap({ overview: { nodes, servers, leader, problems }, dc }) 
   const agents = nodes
     .filter((one) => one.role !== "external")
     .sort((a, b) => a.name.localeCompare(b.name));
-  if (!agents.length) return html`<p class="faint">No agent is visible.</p>`;
+  if (!agents.length) return html`<p class="faint">No agents are visible.</p>`;
   const { places, scale } = layout(agents, width);
   const roles = new Map(servers.map((one) => [one.name, one.role]));
   function line(kind, ...ends) {
@@ -155,7 +155,7 @@ export function NodeMap({ overview: { nodes, servers, leader, problems }, dc }) 
       <span><i class="lossy" />packet loss</span>
       <span><i class="ring" />node with a problem</span>
       <span
-        >${scale ? `a round trip across the whole map takes about ${Number(((1000 * width) / scale).toPrecision(2))} ms` : "distances are not measured yet"}</span
+        >${scale ? `a round trip across the whole map takes about ${Number(((1000 * width) / scale).toPrecision(2))} ms` : "distances have not been measured yet"}</span
       >
     </p>`;
 }

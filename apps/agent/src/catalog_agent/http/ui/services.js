@@ -37,7 +37,7 @@ function Summaries({ overview: { services, problems } }) {
     return [
       html`<${Sign} status=${worst((status) => one[status] || (status === "warning" && fails(one)))} />
         <a href=${link("services", { name: one.name })}>${one.name}</a>
-        ${one.name === "consul" && html`<span class="faint"> the servers, under Consul's name for them</span>`}`,
+        ${one.name === "consul" && html`<span class="faint"> the cluster's servers, named as in Consul</span>`}`,
       html`<span class="bar"
           >${present.map((status) => html`<i class=${status} style=${{ flexGrow: one[status] }} />`)}</span
         >
@@ -51,7 +51,7 @@ function Summaries({ overview: { services, problems } }) {
       columns=${["Service", "Instances", "Tags", "Problem"]}
       rows=${services.toSorted((a, b) => fails(b) - fails(a))}
       cells=${cells}
-      empty="No service is visible."
+      empty="No services are visible."
     />
   <//>`;
 }
@@ -64,7 +64,7 @@ function Check({ check, events }) {
     <div>
       ${name}${" "}
       <span class="faint"
-        >${change ? html`${check.Status} since <${Time} ms=${change.time_ms} />` : "no change in the history"}</span
+        >${change ? html`${check.Status} since <${Time} ms=${change.time_ms} />` : "no recorded changes"}</span
       >
       ${(check.Output || check.Notes) && html`<pre>${check.Output || check.Notes}</pre>`}
     </div>
@@ -103,7 +103,7 @@ function Instances({ name, search, filter }) {
               rows=${rows}
               cells=${cells}
               first=${Infinity}
-              empty="No instance matches."
+              empty="No matching instances."
             />
             ${total > rows.length && html`<${More} onClick=${() => setLimit(limit * 4)} />`}`}
       <//>
@@ -111,7 +111,7 @@ function Instances({ name, search, filter }) {
     ${
       name &&
       html`<${Panel}
-        title="Latest events"
+        title="Recent events"
         aside=${html`<a href=${link("history", { service: name })}>All events</a>`}
       >
         <${Events} events=${history.slice(0, 8)} service=${name} />

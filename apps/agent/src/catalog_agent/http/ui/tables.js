@@ -17,7 +17,7 @@ function List() {
   ];
   return html`<${Panel} title="Tables">
     <${Loaded} live=${live}>
-      ${(rows) => html`<${Table} columns=${["Table", "Class", "Rows", "Fields"]} rows=${rows} cells=${cells} empty="There is no table of an application that you may read." />`}
+      ${(rows) => html`<${Table} columns=${["Table", "Class", "Rows", "Fields"]} rows=${rows} cells=${cells} empty="No application tables are visible." />`}
     <//>
   <//>`;
 }
@@ -31,7 +31,7 @@ function Rows({ name, where }) {
   const [limit, setLimit] = useState(PAGE);
   const live = useLive(`tables/${encodeURIComponent(name)}`, { where, limit });
   function table(data) {
-    if (!data) return html`<p class="faint">There is no such table that you may read.</p>`;
+    if (!data) return html`<p class="faint">This table does not exist, or you do not have permission to read it.</p>`;
     const columns = [...new Set(data.rows.flatMap(Object.keys))];
     const cells = (row) => columns.map((column) => text(row[column]));
     return html`<${Table} columns=${columns} rows=${data.rows} cells=${cells} first=${Infinity} empty="There are no rows." />
