@@ -44,7 +44,7 @@ UNITS = (
     (r": Path", "path"),
     (r": tuple", "list"),
     (r": (Mapping|Weights)", "table"),
-    (r"", "text"),
+    (r"", "string"),
 )
 """The unit for the first pattern that matches `name: type`."""
 
@@ -101,7 +101,7 @@ def tables() -> Iterator[str]:
     yield from rows(Settings, settings)
     yield f"\n### `[[service]]`\n\n{HEADER}"
     yield from rows(Service)
-    yield "| `token` | text |  | The [access token](access-control.md) that registers it. |"
+    yield "| `token` | string |  | The [access token](access-control.md) that registers it. |"
     yield f"\n### `[[service.check]]`\n\nEach check has a `type`, and these settings:\n\n{HEADER}"
     yield from rows(Definition)
     yield f"\nAll types except `ttl` and `alias` also have:\n\n{HEADER}"
