@@ -154,7 +154,7 @@ def as_in_production(monkeypatch):
     """Turn off the test cluster's comparison after every entry, which takes digests of its own."""
     monkeypatch.setattr(
         "quorum.testing._cluster.open_replica",
-        lambda *arguments, check, **options: open_replica(*arguments, **options),
+        lambda *arguments, **options: open_replica(*arguments, **options | {"check": 0}),
     )
 
 
