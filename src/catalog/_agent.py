@@ -27,7 +27,7 @@ class Agent(Catalog):
     def __init__(self, node: RunningNode) -> None:
         super().__init__(node)
         self.node = node
-        """Its components, for applications that add to them."""
+        """The agent's components, for applications that extend them."""
         self.name, self.left = node.name, node.left
         """`left` is set once the agent has left its cluster; the program should then close it."""
 

@@ -149,7 +149,7 @@ class Caller:
 
     def __init__(self, token: str = "", agent: str = "") -> None:
         self.token = token
-        """The secret that the caller has shown. Only an agent knows it; a server sees its hash."""
+        """The secret that the caller presented. Only an agent knows it; a server sees its hash."""
         self.agent = agent
         """The name of the agent that is called."""
 

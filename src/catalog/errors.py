@@ -108,8 +108,9 @@ class RowLost(CatalogError):
 class StartError(CatalogError):
     """An agent could not start with its settings.
 
-    The agent is not running, and its directory is unchanged. The message gives the cause: a port in
-    use, a directory that belongs to another agent or cluster, or join addresses that do not answer.
+    The agent is not running, and its data directory is unchanged. The message gives the cause: a
+    port in use, a directory that belongs to another agent or cluster, or join addresses that do not
+    answer.
     """
 
 

@@ -86,8 +86,8 @@ class AgentClosed(RumorError):
 class ProtocolError(RumorError):
     """Data received from a peer violates the protocol.
 
-    Only the codec in :mod:`rumor.wire` raises this, before any state changes. Drop the data, as the
-    built-in driver does after counting it.
+    It is raised during decoding, before any state changes. Drop the data, as the built-in driver
+    does after counting it.
     """
 
 

@@ -14,8 +14,8 @@ from catalog._servers.options import Following, ReadOptions
 class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange]):
     """An asynchronous iterator over the keys under a prefix: all of them, then each change.
 
-    Of several changes of a key since the last answer only the last one is reported. A later tuple
-    of all keys replaces everything before it.
+    If a key changes several times between responses, only the last change is reported. A later
+    tuple of all keys replaces everything before it.
     """
 
     def __init__(self, prefix: str, catalog: BaseCatalog) -> None:
@@ -24,7 +24,7 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
 
     @property
     def view(self) -> tuple[KeyValue, ...]:
-        """The last known keys, sorted; none before the first answer. It never goes back in time."""
+        """The last known keys, sorted. Empty before the first response; never moves backwards."""
         return self._rows
 
     async def _fetch(self, options: ReadOptions) -> Reply[tuple[KeyValue, ...]]:

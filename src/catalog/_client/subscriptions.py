@@ -89,7 +89,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         self.known = False
         """True once the first state has been received."""
         self.index = 0
-        """The index up to which `view` has all changes; 0 before the first answer."""
+        """The log index up to which `view` is complete, or 0 before the first response."""
         self._subject, self._random = subject, random
         self._rows: tuple[Row, ...] = ()
         self._contact = -inf

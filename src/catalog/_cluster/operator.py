@@ -48,7 +48,7 @@ class Operator:
         random: Random,
     ) -> None:
         self.autopilot: Autopilot | None = None
-        """That of this agent's server, while it runs."""
+        """The autopilot of this agent's server, while it is running."""
         self._config, self._agents, self._connections = config, agents, connections
         self._status, self._random = status, random
         self._answered: Address | None = None

@@ -89,7 +89,7 @@ class Lookups:
         self, servers: Servers, view: GossipView, agents: KnownAgents, nursery: trio.Nursery
     ) -> None:
         self.view = view
-        """The gossip instances of all living agents."""
+        """The gossip instances of all live agents."""
         self._servers, self._agents, self._nursery = servers, agents, nursery
         self._shared: dict[Hashable, Shared] = {}
         self._remembered: dict[Hashable, tuple[float, Reply[Any]]] = {}

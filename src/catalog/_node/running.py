@@ -100,13 +100,14 @@ class RunningNode:
         self.server: RunningServer | None = None
         """The server of this node, while it takes part in Raft."""
         self.on_failure: list[Callable[[Exception], Awaitable[None]]] = []
-        """These are called before a server stops with an error. The others answer their calls."""
+        """Callbacks that run before a server stops with an error. Other servers answer their
+        calls."""
         self.certificates = CertificateExpiry(config.name, self.wall_clock)
         """Warns before certificates expire; an interface adds those of its own port."""
         self.gauges: list[Callable[[], Iterable[Gauge]]] = []
-        """The sources of numbers for monitoring. An application may add its own."""
+        """The sources of monitoring gauges. An application may add its own."""
         self.reconciler: Reconciler | None = None
-        """That of the server, if the registry has the part for services."""
+        """The server's reconciler, if the registry has the `services` part."""
         self._has_server = trio.Event()
         self._registry, self._options = registry, options
         self._trio_token = trio.lowlevel.current_trio_token()
@@ -131,7 +132,7 @@ class RunningNode:
         self.offers.add(self.access.tokens, self.access_server)
         self.registrar: Registrar | None = None
         self.lookups: Lookups | None = None
-        """Like `registrar`, it exists only if the registry has the part for services."""
+        """The agent's lookups. Like `registrar`, it requires the registry's `services` part."""
         if isinstance(getattr(registry, "services", None), Services):
             self._add_services()
 

@@ -55,9 +55,10 @@ class RunningServer:
         self.client_slots = Slots(CLIENTS_MAX, full)
         """Shared by the callers at the agent's port and at its WAN port."""
         self.is_serving = False
-        """With access control: false until the replica checks callers as the cluster does."""
+        """With access control, false until the replica enforces the cluster's mode."""
         self.is_behind = False
-        """True if it may miss changes: it has no leader, has left, or has a stalled disk."""
+        """True if the server may miss changes: it has no leader, has left, or its disk has
+        stalled."""
         self._config, self._agents = membership.config, membership.agents
         self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
         self._started, self._current_at = trio.current_time(), -inf

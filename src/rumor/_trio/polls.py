@@ -37,9 +37,9 @@ class Poll:
 
     def __init__(self) -> None:
         self.acknowledged: dict[Name, None] = {}
-        """The members that acknowledged the query so far, if that was requested."""
+        """The members that have acknowledged the query so far, if `acks` was set."""
         self.is_rejected = False
-        """True if the query was not sent, because of a limit."""
+        """True if the query was not sent because a limit was reached."""
         self._answers: deque[Response] = deque()  # the core limits them to `answers_max`
         self._closed = False
         self._changed = trio.Event()

@@ -100,7 +100,7 @@ class Wire:
         self._any_member = self._label("")
         self._mark = b""
         self.takes_call: Callable[[], bool] = lambda: True
-        """Decides whether a member without a cluster ID reads what one with an ID sends by name."""
+        """Screens messages from members with a cluster ID, while this member has none."""
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Tag all outgoing messages with this cluster ID, and reject those with a different ID."""

@@ -63,16 +63,16 @@ class Balancer:
     ) -> None:
         self.service = service
         self.datacenter = datacenter
-        """The only data centre whose instances it is to get; empty: the nearest that has some."""
+        """The data centre to take instances from. If empty, the nearest one that has any."""
         self.config = config or BalancerConfig()
         self.endpoints: tuple[Endpoint, ...] = ()
-        """The instances of the last `update`."""
+        """The instances passed to the last `update`."""
         self.outage = "the registry has not answered yet"
         """Why the instances may be out of date, for errors; empty while they are current."""
         self.used_at = time.monotonic()
         """The time of the last `pick` or `statistics`, or of the last lookup in `Balancers`."""
         self.on_use: Callable[[], object] | None = None
-        """`Balancers` sets this while it does not follow the service, and resumes when called."""
+        """A callback that resumes tracking. `Balancers` sets it while the service is idle."""
         self._emptied_at = -inf
         """The time at which the last usable instance has left; `-inf` if it has failed instead."""
         self._pool = Pool(service, self.config, Random())

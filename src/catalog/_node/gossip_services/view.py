@@ -63,9 +63,9 @@ class GossipView:
     ) -> None:
         self._is_allowed = is_allowed or config.acl.allows_gossip
         self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
-        """The instances by the name of their service in lower case."""
+        """The instances, keyed by lower-case service name."""
         self.indexes: dict[Topic, int] = {}
-        """Empty as long as no agent uses gossip replication."""
+        """The index of each topic. Empty while no agent uses gossip replication."""
         self.serverless = config.serverless
         self._config = config
         self._gossip = gossip
@@ -77,7 +77,7 @@ class GossipView:
         """The fingerprint of the living agents; it is kept only in a cluster without servers."""
         self._caught_up = False
         self.restoring: trio.Event | None = None
-        """While the agent publishes the services on its disk: an event for the end of that."""
+        """While the agent is publishing its saved services, an event that signals completion."""
         self._vacant: dict[str, None] = {}
         self._waiting: dict[Topic, dict[trio.CancelScope, None]] = {}
 
