@@ -1,4 +1,4 @@
-"""The pytest plugin of quorumkit: the fixture `quorum_cluster`.
+"""The quorumkit pytest plugin, which provides the `quorum_cluster` fixture.
 
 Pytest loads this module in every run, so it imports the library only when a test uses the fixture.
 """
@@ -19,12 +19,13 @@ __all__ = ["quorum_cluster"]
 def quorum_cluster() -> Iterator[Callable[..., Any]]:
     """Start real servers in memory, which a test can kill, restart and partition.
 
-    `quorum_cluster(Counter)` takes a replicated class, which may be a registry of `catalog`. It
-    returns a `pytest_quorumkit.cluster.Cluster` that has a leader; await it in an asyncio test.
-    `servers=` is 3 by default. Other keywords are those of `open_cluster` in `quorum.testing` or
-    `catalog.testing`.
+    `quorum_cluster(Counter)` takes a replicated class, which may be a `catalog` registry, and
+    returns a `pytest_quorumkit.cluster.Cluster` that has elected a leader. In an asyncio test,
+    await the result. `servers=` defaults to 3. Other keyword arguments are passed to `open_cluster`
+    in `quorum.testing` or `catalog.testing`.
 
-    The servers stop after the test, which then has an error if one failed or their states differ.
+    The servers stop at teardown, which reports an error if a server failed or the replicas
+    diverged.
     """
     from pytest_quorumkit.cluster import start_cluster  # noqa: PLC0415 - see above
 

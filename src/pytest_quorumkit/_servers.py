@@ -1,4 +1,4 @@
-"""One set of faults for the clusters of `quorum.testing` and `catalog.testing`, in trio."""
+"""A common fault injection interface for `quorum.testing` and `catalog.testing`, on trio."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The cluster of the fixture, as plain tests and asyncio tests see it.
+"""The cluster objects that the fixture returns to synchronous tests and asyncio tests.
 
-The servers run in the trio thread, and not in the test's event loop. So the fixture is synchronous,
-and works with any plugin for async tests.
+The servers run in the trio thread rather than the test's event loop, so the fixture is synchronous
+and works with any async test plugin.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ __all__ = ["AsyncioCluster", "Cluster"]
 class _Names(Facade[C, Servers]):
     @property
     def names(self) -> tuple[str, ...]:
-        """The names of all servers, also of those that are killed."""
+        """The names of all servers, including killed ones."""
         return self.inner.names
 
     def __getitem__(self, name: str) -> Any:
-        """Return a server's replica, or its agent of `catalog`. A restart makes a new one."""
+        """Return a server's replica or `catalog` agent. Each restart creates a new one."""
         return self.inner.facade(name, type(self.callers))
 
 
 class Cluster(_Names[ThreadCallers]):
-    """The servers of a plain test; `cluster[name]` is a replica of `quorum.blocking`."""
+    """The servers in a synchronous test; `cluster[name]` is a `quorum.blocking` replica."""
 
     leader = blocking(Servers.leader, writes=False)
     kill = blocking(Servers.kill)
@@ -44,7 +44,7 @@ class Cluster(_Names[ThreadCallers]):
 
 
 class AsyncioCluster(_Names[AsyncioCallers]):
-    """The servers of an asyncio test; `cluster[name]` is a replica of `quorum.aio`."""
+    """The servers in an asyncio test; `cluster[name]` is a `quorum.aio` replica."""
 
     leader = awaited(Servers.leader, writes=False)
     kill = awaited(Servers.kill)

@@ -1,15 +1,15 @@
-"""Raft: an object of your own class that is the same on three or five servers.
+"""Replicate an object of your own class across three or five servers with Raft.
 
     members = "ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000"
     async with quorum.serve(Hall(), name="ann", directory="data", members=members) as hall:
         await hall.do(Hall.sell, 7, "eva")  # a method that is marked with `@quorum.command`
 
-docs/tutorials/embedding.md is the tutorial.
+See docs/tutorials/embedding.md for a tutorial.
 
-These names are for trio. `quorum.aio` and `quorum.blocking` have the same ones for asyncio and for
-threads. `quorum.errors` has the rare errors, and `quorum.lowlevel` storages, links and state
-machines. The core (`quorum.core`) is a pure function of events and time. A module is private if a
-part of its path begins with an underscore.
+This module is the trio API. `quorum.aio` and `quorum.blocking` provide the same names for asyncio
+and threads. Less common errors are in `quorum.errors`, and storage backends, links and state
+machines are in `quorum.lowlevel`. `quorum.core` is the sans-IO core. A module is private if any
+component of its path starts with an underscore.
 """
 
 from warnings import warn

@@ -1,4 +1,4 @@
-"""Makes `python -m quorum` the same as the command `quorum`."""
+"""Makes `python -m quorum` equivalent to the `quorum` command."""
 
 import sys
 

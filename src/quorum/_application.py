@@ -1,7 +1,8 @@
-"""The application of `quorum serve ... -- COMMAND`: a child that behaves as it does alone.
+"""Runs the application in `quorum serve ... -- COMMAND` as if it had been started directly.
 
-It stays in our process group. So the terminal, job control and a manager that signals the whole
-group reach it and its workers directly, and we forward only the signals that were sent to us alone.
+The child stays in our process group, so signals from the terminal, job control or a service manager
+that targets the group reach it and its workers directly. We forward only the signals that were sent
+to this process alone.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Settings of one server. `help(quorum.Config)` lists them."""
+"""Server settings. See `help(quorum.Config)` for the list."""
 
 from __future__ import annotations
 
@@ -67,50 +67,54 @@ class Tuning:
 
 @frozen(kw_only=True)
 class Config:
-    """Timing, limits and options of a server. Give all servers of a cluster the same values.
+    """A server's timing, limits and options. Use the same values throughout a cluster.
 
-    Start with `Config.lan()`, which has the defaults, or `Config.wan()`, and change single settings
-    with `attrs.evolve`. Times are in seconds, sizes in bytes. An invalid setting raises
-    `ConfigError`, which names the setting and its range.
+    Start with `Config.lan()` (the defaults) or `Config.wan()`, and change individual settings with
+    `attrs.evolve`. Times are in seconds, sizes in bytes. An invalid setting raises `ConfigError`,
+    which names the setting and its valid range.
 
     Args:
-        heartbeat: time between messages of an idle leader. A smaller value notices a lost leader
-            sooner and costs more messages. An election timeout should last for ten heartbeats.
-        election_timeout: least time without a leader before a follower starts an election. Each
-            time it waits this long plus a random part of the same length (paper, 5.2). The value
-            must be well above a round trip plus a disk write.
-        priority: above 0, at most 1. A server with priority 0.5 waits twice as long before an
-            election, so that others are preferred. This may differ between the servers.
-        campaign_at_start: a server asks for pre-votes as soon as it starts, so that a cluster that
-            restarts does not wait for an election timeout. Servers that have a leader refuse.
-        read_lease: after `read_barrier(lease=True)`, further such reads at that server need no
-            messages for this time; 0.1 suits one data centre. Commits wait for that server
-            meanwhile, and a new leader waits a quarter longer than this. If a machine is suspended
-            or its clock stops, its reads can be stale for this time afterwards. The cluster uses
-            the shortest value of all its members, so 0 or None at one server disables leases.
-        forward: a follower forwards commands to the leader instead of refusing them with
+        heartbeat: interval between messages from an idle leader. Smaller values detect a failed
+            leader sooner, at the cost of more traffic. The election timeout should span ten
+            heartbeats.
+        election_timeout: minimum time without a leader before a follower starts an election. The
+            actual wait is randomized between one and two times this value (paper, 5.2). It must be
+            well above a round trip plus a disk write.
+        priority: election priority, above 0 and at most 1. A server with priority 0.5 waits twice
+            as long before starting an election, which favours the others. May differ between
+            servers.
+        campaign_at_start: request pre-votes immediately at startup, so that a restarted cluster
+            need not wait for an election timeout. Servers that have a leader reject the request.
+        read_lease: read lease duration; 0.1 suits a single data centre. For this long after a
+            `read_barrier(lease=True)`, further lease reads on that server need no messages. Commits
+            wait for the lease holder in the meantime, and a new leader waits 1.25 times this
+            duration. If a machine is suspended or its clock stops, its reads can be stale for this
+            long afterwards. The cluster uses the smallest value among its members, so 0 or None on
+            any server disables leases.
+        forward: have followers forward commands to the leader instead of rejecting them with
             `NotLeader`. This is simpler for callers, but a lost message makes the outcome of their
             commands `Indeterminate`. `open_replica` always enables it.
-        disk_grace: time that a write may take before its server steps down, refuses requests and is
-            not ready, so that a stalled disk stops neither the cluster nor its clients. Choose it
-            above the longest `fsync` that you accept.
-        commit_delay: time after which an idle leader tells its followers of a commit, unless
-            entries or a heartbeat did so before. A smaller value lets readers at followers continue
-            sooner; 0 costs one more message for each single write.
-        command_bytes_max: size of one command, at most 64 MiB. A larger one raises `ValueError`.
-            An agent of `catalog` needs at least 2 MiB.
-        message_bytes_max: size up to which commands share one message between servers. A larger
-            command is sent alone. Lower it for a link that limits or often loses large messages.
-        snapshot_bytes: size of the applied entries after which a snapshot is taken at the latest.
-            Usually one is taken sooner: when applying them again would make a restart slow. The
-            memory for entries that wait for the state machine, or for a follower that receives a
-            snapshot, grows with it.
-        tail_entries: entries that are kept before a snapshot, so that a follower that is a little
-            behind needs no snapshot. Fewer are kept if they exceed `snapshot_bytes`.
-        fork: a large replicated object is serialized in a forked child process, for snapshots and
-            for the comparison of replicas. Without it a thread does so, and commands wait
-            meanwhile; heartbeats continue. A process that has threads of a native library, such as
-            gRPC, never forks, nor does any outside Linux. This may differ between the servers.
+        disk_grace: how long a disk write may take before the server steps down, rejects requests
+            and reports that it is not ready. This keeps a stalled disk from blocking the cluster or
+            its clients. Set it above the longest acceptable `fsync`.
+        commit_delay: how long an idle leader waits before notifying followers of a commit, unless
+            entries or a heartbeat carry the news first. Smaller values unblock follower reads
+            sooner; 0 costs one extra message per isolated write.
+        command_bytes_max: maximum command size, up to 64 MiB. Larger commands raise `ValueError`. A
+            `catalog` agent needs at least 2 MiB.
+        message_bytes_max: size limit for batching commands into one message between servers. A
+            larger command is sent on its own. Lower this if the link limits message size or often
+            drops large messages.
+        snapshot_bytes: maximum total size of the entries applied between snapshots. A snapshot is
+            usually taken sooner, once replaying the entries would make a restart slow. This also
+            scales the memory for entries that are waiting for the state machine, or for a follower
+            that is receiving a snapshot.
+        tail_entries: number of entries retained before a snapshot, so that a slightly lagging
+            follower can catch up from the log. Fewer are retained if they exceed `snapshot_bytes`.
+        fork: serialize a large replicated object in a forked child process, for snapshots and
+            replica comparison. Otherwise a thread serializes it while commands wait; heartbeats
+            continue. Servers fork only on Linux, and never if a native library such as gRPC has
+            started threads. May differ between servers.
 
     """
 
@@ -159,7 +163,7 @@ class Config:
 
     @classmethod
     def lan(cls) -> Config:
-        """Return settings for servers in one data centre, with round trips of some milliseconds."""
+        """Return settings for a single data centre, with round trips of a few milliseconds."""
         return cls()
 
     @classmethod

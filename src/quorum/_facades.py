@@ -1,7 +1,7 @@
 """Base classes of the wrappers in `quorum.aio` and `quorum.blocking`.
 
-The properties here need no call into the trio thread: each of them reads one value that is replaced
-as a whole, which any thread may do.
+The properties here need no call into the trio thread: each reads a single value that is replaced
+atomically, which is safe from any thread.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class ServerFacade(Facade[C, Server]):
 
     @property
     def is_leader(self) -> bool:
-        """True if this server leads, as far as it knows; only `read_barrier` makes sure."""
+        """Whether this server believes it is the leader. Only `read_barrier` confirms it."""
         return self.inner.is_leader
 
     @property
@@ -58,7 +58,7 @@ class ServerFacade(Facade[C, Server]):
 
     @property
     def applied_index(self) -> Index:
-        """Index of the last entry that the state machine here has applied."""
+        """Index of the last entry applied to the local state machine."""
         return self.inner.applied_index
 
     @property
@@ -67,11 +67,11 @@ class ServerFacade(Facade[C, Server]):
 
 
 class ClientFacade(Facade[C, Client[S]]):
-    """A client that connects again at its first use in a forked process, with a new session.
+    """A client that reconnects, with a new session, on first use in a forked process.
 
     `do`, `read` and `watch` use a direct driver, which runs in the caller's own loop or thread.
-    Everything else uses `inner` in the trio thread, which connects when it is first needed. So a
-    lock is renewed while the application computes or blocks its loop.
+    Everything else uses `inner` in the trio thread, which connects when it is first needed. Locks
+    are therefore renewed even while the application is busy or blocks its event loop.
     """
 
     def __init__(self, callers: C, inner: Client[S]) -> None:

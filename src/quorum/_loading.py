@@ -1,4 +1,4 @@
-"""Makes the object that a command line names as `module:Class`."""
+"""Instantiates the class given on a command line as `module:Class`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from quorum.errors import ConfigError
 
 
 def load_object(target: str) -> object:
-    """Return a new object of the class `module:Class`; raise `ConfigError` if there is none."""
+    """Return a new instance of `module:Class`; raise `ConfigError` if it cannot be loaded."""
     if "" not in sys.path and str(Path.cwd()) not in sys.path:
         sys.path.insert(0, str(Path.cwd()))  # `python -m` does this, but an installed command not
     try:

@@ -1,4 +1,4 @@
-"""The log of this package; see `quorumkit._event_log`."""
+"""This package's logger; see `quorumkit._event_log`."""
 
 from __future__ import annotations
 

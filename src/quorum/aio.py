@@ -1,12 +1,12 @@
-"""`quorum` for asyncio: the same names, and each method is awaited as in trio.
+"""The asyncio API of `quorum`, with the same names and async methods as the trio API.
 
     async with quorum.aio.serve(Counter()) as counter:
         await counter.do(Counter.add, 5)
 
-One thread of this process runs trio for all its servers. Their state machines live there, so read
-your own in `await server.look(...)`. A call is cancelled together with its asyncio task. When a
-server fails, the block of its context manager is cancelled and raises the error, as in trio. See
-`docs/raft/event-loops.md`.
+All servers in the process run in one background trio thread. Their state machines live in that
+thread, so read a custom one through `await server.look(...)`. Cancelling an asyncio task cancels
+its call. If a server fails, its `async with` block is cancelled and raises the error, as in trio.
+See `docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations
@@ -71,12 +71,12 @@ class _Closable:
     callers: AsyncioCallers
 
     async def close(self) -> None:
-        """Undo `open()`. If the server has failed, raise its error."""
+        """Stop the server started by `open()`. If it has failed, raise its error."""
         await self.callers.opening.close()
 
 
 class Server(_Closable, ServerFacade[AsyncioCallers]):
-    """A running server; see `quorum.Server`. Made by `open_server`."""
+    """A running server; see `quorum.Server`. Created by `open_server`."""
 
     async def propose(self, command: bytes) -> Any:
         """Replicate a command, and return its result from the local state machine.
@@ -118,14 +118,14 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
 
 
 class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
-    """A replicated object; see `quorum.Replica`. Made by `serve` and `open_replica`."""
+    """A replicated object; see `quorum.Replica`. Created by `serve` and `open_replica`."""
 
     if not TYPE_CHECKING:
         __getattr__ = missing_from_replica
 
     @property
     def server(self) -> Server:
-        """The server in this process: its leader, members and statistics."""
+        """The local server, which exposes the leader, members and statistics."""
         return Server(self.callers, self.inner.server)
 
     async def do(
@@ -246,13 +246,13 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
 
 
 class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Generic` to infer `S`
-    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
+    """A client that is not a cluster member; see `quorum.Client`. Created by `connect`.
 
-    In a forked process it connects again by itself.
+    It reconnects automatically in a forked process.
     """
 
     async def close(self) -> None:
-        """Undo `open()`. In a forked process, this does not affect the parent."""
+        """Close a client from `open()`. In a forked process, the parent is unaffected."""
         if not self._close_inherited():
             await self.callers.opening.close()
 

@@ -1,4 +1,4 @@
-"""Restoring and reading a backup, from Python. Operators use `quorum backup restore`."""
+"""Restore and inspect backups from Python. Operators use `quorum backup restore`."""
 
 from __future__ import annotations
 
@@ -28,30 +28,30 @@ S = TypeVar("S")
 
 @frozen
 class Backup:
-    """The backup of a replicated object, in memory. Its methods block, and need no server."""
+    """An in-memory backup of a replicated object. Its methods block and need no server."""
 
     cluster_id: str
     index: Index
-    """The index of its last log entry."""
+    """The index of the last log entry in the backup."""
     time: float
-    """The `Moment.time` of that entry."""
+    """The `Moment.time` of the last entry in the backup."""
     version: int
-    """The `Moment.version` of that entry."""
+    """The `Moment.version` of the last entry in the backup."""
     _state: bytes = field(repr=False)
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Backup:
-        """Check the content of a file; raise `StorageError` unless it is an intact backup."""
+        """Parse a backup file's contents; raise `StorageError` if they are not an intact backup."""
         mark, chunks = check_backup("this file", _InMemory(data))
         whole = b"".join(chunks)
         state = whole[wrapped_offset(whole) :]
         return cls(mark.members.cluster_id, mark.index, mark.stamp / 1000, mark.version, state)
 
     def load(self, initial: S, *, version: int = 1) -> S:
-        """Return the saved object, with the class of `initial`, migrated up to `version`.
+        """Return the saved object as an instance of `initial`'s class, migrated to `version`.
 
-        Raises `MachineTooOld` if this class would lose values. In a command, it also does so if the
-        backup has a newer library version than the cluster.
+        Raises `MachineTooOld` if loading into this class would lose data or, inside a command, if
+        the backup's library version is newer than the cluster's.
         """
         machine = Replicated(initial)
         machine.restore(self._state)
@@ -66,7 +66,7 @@ class Backup:
         return machine.state
 
     def fields(self) -> dict[str, Any]:
-        """Return the saved object as dicts, lists and scalars, without knowing its class."""
+        """Return the saved object as dicts, lists and scalars, without needing its class."""
         return dict(plain_fields(self._state))
 
 
@@ -95,18 +95,18 @@ async def restore(
     first_index: Index | None = None,
     disk: Disk | None = None,
 ) -> None:
-    """Put a backup into an empty storage, whose server then starts as a new cluster.
+    """Restore a backup into empty storage, from which a server then starts a new cluster.
 
-    It reads the file in the event loop, so call it before your program serves requests.
+    The file is read in the event loop, so call this before your program starts serving requests.
 
     Args:
-        path: a file that `Client.backup` or `Server.backup` has written.
+        path: a file written by `Client.backup` or `Server.backup`.
         storage, members, first_index: see `quorum.recover.recover`.
-        disk: a simulated disk that has the file, for tests.
+        disk: a simulated disk containing the file, for tests.
 
     Raises:
-        StorageError: the file is damaged, or the storage is not empty; nothing was restored.
-        UnsupportedFormat: the file is of a release that is too far from this one.
+        StorageError: the file is corrupt, or the storage is not empty; nothing was restored.
+        UnsupportedFormat: the file was written by an incompatible release.
         ConfigError: see `quorum.recover.recover`.
         OSError: the file cannot be read.
 

@@ -1,13 +1,13 @@
-"""`quorum` for synchronous code: the same names, and each method blocks until it has its result.
+"""The synchronous API of `quorum`: the same names as the trio API, with blocking methods.
 
     with quorum.blocking.serve(Counter()) as counter:
         with quorum.blocking.fail_after(5.0):
             counter.do(Counter.add, 5)
 
-Any thread may call. One thread of this process runs trio for all its servers. Their state machines
-live there, so read your own in `server.look(...)`. Threads cannot be cancelled: when a server
-fails, its methods raise the error, and so does the end of its `with` block. See
-`docs/raft/event-loops.md`.
+Methods may be called from any thread. All servers in the process run in one background trio thread.
+Their state machines live in that thread, so read a custom one through `server.look(...)`. Threads
+cannot be cancelled, so if a server fails, the error is raised by its methods and on exit from its
+`with` block. See `docs/raft/event-loops.md`.
 """
 
 from __future__ import annotations
@@ -80,12 +80,12 @@ class _Closable:
     callers: ThreadCallers
 
     def close(self) -> None:
-        """Undo `open()`. If the server has failed, raise its error."""
+        """Stop the server started by `open()`. If it has failed, raise its error."""
         self.callers.opening.close()
 
 
 class Server(_Closable, ServerFacade[ThreadCallers]):
-    """A running server; see `quorum.Server`. Made by `open_server`."""
+    """A running server; see `quorum.Server`. Created by `open_server`."""
 
     def propose(self, command: bytes) -> Any:
         """Replicate a command, and return its result from the local state machine.
@@ -126,14 +126,14 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
 
 
 class Replica(_Closable, Facade[ThreadCallers, TrioReplica[S]], Generic[S]):
-    """A replicated object; see `quorum.Replica`. Made by `serve` and `open_replica`."""
+    """A replicated object; see `quorum.Replica`. Created by `serve` and `open_replica`."""
 
     if not TYPE_CHECKING:
         __getattr__ = missing_from_replica
 
     @property
     def server(self) -> Server:
-        """The server in this process: its leader, members and statistics."""
+        """The local server, which exposes the leader, members and statistics."""
         return Server(self.callers, self.inner.server)
 
     def do(self, command: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -250,13 +250,13 @@ class Replica(_Closable, Facade[ThreadCallers, TrioReplica[S]], Generic[S]):
 
 
 class Client(ClientFacade[ThreadCallers, S], Generic[S]):  # pyright needs `Generic` to infer `S`
-    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
+    """A client that is not a cluster member; see `quorum.Client`. Created by `connect`.
 
-    In a forked process, such as a web server's worker, it connects again by itself.
+    It reconnects automatically in a forked process, such as a web server worker.
     """
 
     def close(self) -> None:
-        """Undo `open()`. In a forked process, this does not affect the parent."""
+        """Close a client from `open()`. In a forked process, the parent is unaffected."""
         if not self._close_inherited():
             self.callers.opening.close()
 

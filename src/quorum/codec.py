@@ -6,12 +6,12 @@ The leader packs a run once, and followers write the bytes that they received. S
     first u64 · count u32 · term runs u32 · stamp runs u32
     term runs    (value u64, length u32) each: a run of entries nearly always has one term ...
     stamp runs   (value u64, length u32) each: ... and few stamps
-    kinds        one byte an entry
-    lengths      u32 an entry
-    payloads     one after the other
+    kinds        one byte per entry
+    lengths      u32 per entry
+    payloads     concatenated
 
 A snapshot's mark is index, term, stamp and members_index, u64 each, the machine's version as u32,
-and then the configuration as `Members.to_bytes` has it. All numbers are little-endian.
+and then the configuration as encoded by `Members.to_bytes`. All numbers are little-endian.
 
 `unpack` checks only the format, not the order of terms. Every count is checked against the input's
 length before anything is allocated, so memory stays within a small multiple of the input.

@@ -1,38 +1,38 @@
-"""The exceptions of `quorum`, and how to handle each of them. `catalog` raises the same classes.
+"""The exceptions that `quorum` and `catalog` raise, and how to handle them.
 
-The most common ones are also in `quorum`. All of them form this tree::
+The most common ones are also exported from `quorum`. The full hierarchy is::
 
  QuorumError
  ├── ProposalError            a request did not succeed
  │   ├── Unavailable          nothing was written, and nothing will be: a retry is safe
- │   │   ├── NotLeader        ask `leader`
- │   │   │   └── DiskStalled  this server's disk hangs; ask another one
+ │   │   ├── NotLeader        retry on `leader`
+ │   │   │   └── DiskStalled  this server's disk has stalled; try another server
  │   │   ├── Overloaded       back off, then retry
  │   │   ├── Superseded       appended, then replaced by another leader's entry
- │   │   └── StateDiffers     this server's state is not that of the majority; ask another one
+ │   │   └── StateDiffers     this server's state has diverged; try another server
  │   ├── Indeterminate        may have happened, may still happen
  │   └── ChangeRefused        the configuration or leadership was not changed; see `reason`
- ├── Denied                   a `Guarded` class does not allow this to the caller's token
- ├── CommandFailed            applied, and the machine answered with an error (on every replica)
- ├── AppliedWithoutResult     applied, and done; only its result cannot be given
- ├── SessionExpired           a client session has ended: nothing more is applied for it
- ├── ClusterRecovered         a client has found that its cluster was restored; writes may be lost
- ├── MachineFailed            the state machine raised: the node stops
+ ├── Denied                   a `Guarded` class denied access to the caller's token
+ ├── CommandFailed            applied, but the state machine returned an error (on every replica)
+ ├── AppliedWithoutResult     applied successfully, but the result cannot be returned
+ ├── SessionExpired           a client session has expired; its commands are rejected
+ ├── ClusterRecovered         the client's cluster was recovered or restored; writes may be lost
+ ├── MachineFailed            the state machine raised; the server stops
  │   └── MachineTooOld        the cluster uses a version that this release does not support
  ├── Stopped                  this server has shut down; `in_doubt` gives the request's outcome
- │   └── ServerRemoved        this server was removed from the cluster; ask another one
- ├── ConfigError              nothing started; correct the setting named
- │   └── AlreadyFounded       the cluster was founded with other members; nothing was changed
+ │   └── ServerRemoved        this server was removed from the cluster; try another server
+ ├── ConfigError              nothing started; correct the named setting
+ │   └── AlreadyFounded       the cluster was bootstrapped with other members; nothing was changed
  ├── ProtocolError            data is invalid, or cannot be encoded; no state has changed
- │   └── WrongCluster         a peer of another cluster, or of another protocol version
- └── StorageError             the node stops; what was acknowledged is on the other disks
-     ├── DiskFull             a storage has no room; its server makes some, or waits
+ │   └── WrongCluster         a peer has a different cluster or protocol version
+ └── StorageError             the server stops; acknowledged writes are on the other disks
+     ├── DiskFull             out of disk space; the server frees some or waits
      ├── SnapshotFailed       one snapshot was not saved; the server continues
-     ├── CorruptJournal       damage that no crash explains; nothing was changed
-     ├── UnsupportedFormat    a file of another release of quorumkit; not damaged, and not touched
-     └── WrongDirectory       the directory belongs to another server or cluster; not touched
+     ├── CorruptJournal       corruption that a crash cannot explain; nothing was changed
+     ├── UnsupportedFormat    a file from another quorumkit release; intact and untouched
+     └── WrongDirectory       the directory belongs to another server or cluster; untouched
 
-The classes add the sentence that says what became of the request.
+The classes append a sentence to the message stating the request's outcome.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ _FILES_UNCHANGED: Final = "The files were not changed."
 
 
 class QuorumError(Exception):
-    """Any error that `quorum` or `catalog` raises on purpose."""
+    """Base class of the errors that `quorum` and `catalog` raise."""
 
 
 class ProposalError(QuorumError, ErrorWithOutcome):
@@ -85,26 +85,29 @@ class ProposalError(QuorumError, ErrorWithOutcome):
 
 
 class Unavailable(ProposalError):
-    """The request cannot be served now, usually because too few voters answer; the text says why.
+    """The request cannot be served right now, usually because there is no quorum.
 
-    Nothing was written, and nothing will be, so a retry is safe.
+    The message gives the reason. Nothing was or will be written, so it is safe to retry.
     """
 
     outcome = NOT_WRITTEN
 
 
 class NotLeader(Unavailable):
-    """This server does not lead. Nothing was written; retry at `leader`, or elsewhere if None."""
+    """This server is not the leader.
+
+    Nothing was written. Retry on `leader`, or on any other server if `leader` is None.
+    """
 
     def __init__(self, leader: str | None, silent: tuple[str, ...] = ()) -> None:
         super().__init__(leader, silent)
         self.leader = leader
         self.silent = silent
-        """Voters that do not answer this server while no leader is known."""
+        """The voters that are not responding to this server, if no leader is known."""
 
     @property
     def reason(self) -> str:
-        """Whom to ask instead, or why no leader is known."""
+        """Which server to try instead, or why no leader is known."""
         if self.leader is not None:
             detail = f"ask {self.leader}"
         elif self.silent:
@@ -116,20 +119,23 @@ class NotLeader(Unavailable):
 
 
 class DiskStalled(NotLeader):
-    """This server's disk has not answered for `Config.disk_grace`. Ask another server."""
+    """This server's disk has been unresponsive for `Config.disk_grace`. Try another server."""
 
     @property
     def reason(self) -> str:
-        """That the disk has stalled."""
+        """A message explaining that the disk has stalled."""
         return "the disk of this server has stalled: ask another server"
 
 
 class Overloaded(Unavailable):
-    """Too many requests wait, or the disk is full. Nothing was written; back off and retry."""
+    """Too many requests are pending, or the disk is full.
+
+    Nothing was written. Back off and retry.
+    """
 
 
 class ChangeRefused(ProposalError):
-    """A change of members or of leadership was not begun; the text says why."""
+    """A membership change or leadership transfer was rejected. The message gives the reason."""
 
     outcome = "The members were not changed."
 
@@ -139,10 +145,10 @@ class Superseded(Unavailable):
 
 
 class Indeterminate(ProposalError):
-    """The outcome is unknown: it may have been committed or may yet be.
+    """The outcome is unknown: the request may have been committed, or may still be.
 
-    Retrying makes it happen at least once; not retrying makes it happen at most once. Read the
-    state, or use commands that may be applied twice without harm.
+    Retrying gives at-least-once semantics, and not retrying gives at-most-once. Read the state to
+    find out what happened, or use idempotent commands.
     """
 
     outcome = IN_DOUBT
@@ -158,30 +164,31 @@ END_A_TIE = (
 
 
 class StateDiffers(Unavailable):
-    """This server's state differs from the right one, so it answers nothing until its repair.
+    """This server's state has diverged, so it serves no requests until it is repaired.
 
-    In a tie, where no state has a majority, each server raises this for linearizable reads. Ask
+    In a tie, where no state has a majority, each server raises this for linearizable reads. Try
     another server, and see "Replicas differ" in `docs/raft/operations.md`.
     """
 
 
 class Denied(QuorumError):
-    """A `Guarded` class does not allow this to the caller's token.
+    """A `Guarded` class denied this operation to the caller's token.
 
-    Nothing was written, unless a command has raised it, so that it is a `CommandFailed` too.
+    Nothing was written, unless a command raised this error, in which case it is also a
+    `CommandFailed`.
     """
 
 
 class CommandFailed(QuorumError):
-    """The state machine answered the command with an error, on every replica.
+    """The state machine returned an error for the command, on every replica.
 
-    If a method of a replicated object has raised an exception, `do` and a client's `read` raise an
-    error that is also an instance of that exception's class, with its arguments and attributes.
-    Its `__cause__` shows the traceback at the server, unless the first answer was lost on its way.
+    When a method of a replicated object raises an exception, the error from `do` or a client's
+    `read` is also an instance of that exception's class, with the same arguments and attributes.
+    Its `__cause__` shows the server-side traceback, unless the first response was lost.
     """
 
     details = b""
-    """The method's exception in encoded form, on its way to the caller."""
+    """The method's exception, encoded for delivery to the caller."""
 
     def __init__(self, *args: object, details: bytes = b"") -> None:
         super().__init__(*args)
@@ -198,7 +205,7 @@ class AppliedWithoutResult(QuorumError, ErrorWithOutcome):
 
 
 class SessionExpired(QuorumError, ErrorWithOutcome):
-    """The session has ended, and its commands are no longer applied. Open a new one.
+    """The session has expired or been closed, so its commands are rejected. Open a new one.
 
     If `never_happened` is True, the command was not applied and never will be. Otherwise an earlier
     attempt may have been applied, so read the state before you retry.
@@ -217,9 +224,10 @@ class SessionExpired(QuorumError, ErrorWithOutcome):
 class ClusterRecovered(QuorumError, InterruptedRequest):
     """The cluster was recovered, or restored from a backup, since this client last used it.
 
-    Acknowledged writes may be lost, so read again what you rely on. A client raises this once, for
-    all calls that it sends together, and so does each of its watches. Further calls go to the
-    recovered cluster. `in_doubt` says whether this request may have happened before the recovery.
+    Acknowledged writes may have been lost, so re-read any data that you rely on. A client raises
+    this error once, for all calls that it sent together, and so does each of its watches. Later
+    calls go to the recovered cluster. `in_doubt` indicates whether this request may have taken
+    effect before the recovery.
     """
 
 
@@ -240,72 +248,72 @@ class Stopped(QuorumError, InterruptedRequest):
 
 
 class ServerRemoved(Stopped):
-    """This server was removed from the cluster, and gets no more entries. Ask another one."""
+    """This server was removed from the cluster and receives no more entries. Try another."""
 
 
 class ConfigError(QuorumError, ValueError):
-    """A setting is invalid; nothing was started. The text names it and its range."""
+    """A setting is invalid, so nothing was started. The message gives its name and valid range."""
 
 
 class AlreadyFounded(ConfigError, ErrorWithOutcome):
     """The data directory was already bootstrapped with other members. It was not changed.
 
-    A cluster is bootstrapped only once. Omit the members or give the original ones, and use
-    `Server.change_members`.
+    A cluster is bootstrapped only once. Omit the members or pass the original ones, and change the
+    membership with `Server.change_members`.
     """
 
     outcome = _FILES_UNCHANGED
 
 
 class ProtocolError(QuorumError, ValueError):
-    """A peer or a file gave invalid data, or a message cannot be encoded. No state has changed."""
+    """Data from a peer or file is invalid, or a message cannot be encoded. No state changed."""
 
 
 class WrongCluster(ProtocolError):
-    """A peer of another cluster, or without a common protocol version, was refused."""
+    """A peer was rejected because it is in another cluster or shares no protocol version."""
 
 
 class StorageError(QuorumError):
-    """A disk operation failed. The server acknowledges nothing more: repair it, then restart."""
+    """A disk operation failed, so the server stopped acknowledging. Fix the disk and restart."""
 
 
 class DiskFull(StorageError):
-    """The disk has no room for a write to the log. Nothing was written, and the storage is usable.
+    """There is no disk space for a log write. Nothing was written; the storage remains usable.
 
-    The server then compacts its log, or waits for room, and repeats the write.
+    The server compacts its log or waits for free space, then retries the write.
     """
 
 
 class SnapshotFailed(StorageError):
-    """A snapshot was not saved; the one before it and the log are as they were.
+    """A snapshot could not be saved. The previous snapshot and the log are intact.
 
-    The server goes on, logs this, and tries again later. Until then its log grows.
+    The server logs the error, keeps running and retries later. Its log grows in the meantime.
     """
 
 
 class CorruptJournal(StorageError, ErrorWithOutcome):
-    """Damage that no crash explains. Nothing was changed.
+    """The journal is corrupt in a way that a crash cannot explain. Nothing was changed.
 
-    Move all files out of the directory and start the server again, which then receives the state
-    from the leader. The attributes repeat the details of the message for programs.
+    Move all files out of the directory and restart the server, which then fetches the state from
+    the leader. The details in the message are also available as attributes.
     """
 
     outcome = _FILES_UNCHANGED
 
     file: str = ""
-    """The damaged file's name."""
+    """The name of the corrupt file."""
     offset: int = 0
-    """The byte offset of the damage in the file."""
+    """The byte offset of the corruption in the file."""
     what: str = ""
-    """A description of the damage."""
+    """A description of the corruption."""
     intact: int | None = None
     """The index of the last intact entry, or None if it is unknown."""
 
 
 class UnsupportedFormat(StorageError):
-    """Another release of quorumkit wrote a file in a format that this one does not read.
+    """A file was written by another quorumkit release, in a format that this one cannot read.
 
-    The file is intact, and was not changed. Use the release that wrote it.
+    The file is intact and unmodified. Use the release that wrote it.
     """
 
 
@@ -325,7 +333,7 @@ def describe_loss(names: tuple[str, ...]) -> str:
 
 
 def how_to_rejoin(directory: object) -> str:
-    """Return the steps for a server whose directory is damaged."""
+    """Return recovery instructions for a server whose data directory is corrupt."""
     return (
         f"If the other servers are a healthy majority, move everything out of {directory}, and "
         f"start this server again: it gets the data from them. Otherwise use `quorum recover` on "

@@ -2,17 +2,18 @@
 
 Any web framework can serve the two usual endpoints::
 
-    live    200, always. A blocked event loop answers nothing. A server that cannot go on ends its
-            `open_server` block with an error: let that end the process, too. Most web servers go on
-            when their `lifespan` fails: `docs/raft/event-loops.md` shows what to do.
+    live    Always 200; a blocked event loop simply does not respond. If the server fails, its
+            `open_server` block raises: let that error terminate the process. Most web servers keep
+            running when their `lifespan` fails; see `docs/raft/event-loops.md` for what to do.
     ready   readiness = check(server.statistics())
             200 if readiness.ready else 503, with attrs.asdict(readiness) as the body
 
-"Ready" also means that the next server may be stopped: this one has the state, its disk works, and
-its vote counts. Only a learner that is not meant to vote is ready without a vote.
+"Ready" also means that a rolling restart may move on to the next server: this one is up to date,
+its disk works, and its vote counts. Only a learner that is not meant to vote is ready without a
+vote.
 
-A server that is not ready may be catching up, or waiting for an election. So take it out of the
-load balancer, but do not restart it for that. While a majority is lost, no server is ready.
+A server that is not ready may just be catching up or waiting for an election. Take it out of the
+load balancer, but do not restart it. During quorum loss, no server is ready.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ BEHIND_MAX = 1_000
 """Entries that a server may lack and still be ready. A busy server may lack more, as long as it
 applies each entry within about an election timeout of its commit."""
 NO_VOTE = "its vote does not count yet"
-"""The reason of a server that has caught up, but has no vote."""
+"""The `Readiness.why` of a server that has caught up but cannot vote yet."""
 NOT_COMPARED = "its state has not been compared with that of the other servers yet"
 """The reason of a server that lacks nothing else."""
 
@@ -40,20 +41,20 @@ class Readiness:
 
     ready: bool
     why: str
-    """The reason why it is not ready; empty if it is."""
+    """Why the server is not ready; empty if it is ready."""
     server: NodeId
     role: str
     leader: NodeId | None
     term: Term
     applied: Index
     behind: int
-    """Committed entries that the state machine here has not applied."""
+    """The number of committed entries not yet applied to the local state machine."""
     difference: str = ""
-    """How the state differs from that of other servers; empty if it is not known to."""
+    """How the state has diverged from other servers; empty if no divergence is known."""
 
 
 def check(statistics: Statistics) -> Readiness:
-    """Return whether a server has a leader, its vote, a working disk and nearly all entries."""
+    """Check that a server has a leader, a vote and a working disk, and is nearly caught up."""
     behind = statistics.cluster_commit - statistics.applied
     return Readiness(
         ready=not (why := _problem(statistics, behind)),

@@ -1,9 +1,9 @@
-"""The parts of which `quorum.serve` is made. Most applications need none of them.
+"""The building blocks of `quorum.serve`. Most applications do not need them.
 
 `open_replica` runs a replicated object with a storage and links of your choice, such as
-`JournalStorage` and `TcpLinks`, or `MemoryStorage` and `MemoryNetwork`. `open_server` runs a
-`StateMachine` that you write yourself, whose commands are bytes. `quorum.aio` and `quorum.blocking`
-have both functions for asyncio and for threads. See `docs/reference/state-machines.md`.
+`JournalStorage` and `TcpLinks`, or `MemoryStorage` and `MemoryNetwork`. `open_server` runs your own
+`StateMachine`, whose commands are bytes. `quorum.aio` and `quorum.blocking` provide both functions
+for asyncio and threads. See `docs/reference/state-machines.md`.
 """
 
 from quorumkit._lazy import lazy_names

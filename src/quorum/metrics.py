@@ -1,6 +1,6 @@
-"""Exports a server's state and counters to Prometheus; needs the extra `quorumkit[metrics]`.
+"""Exports a server's state and counters to Prometheus; needs the `quorumkit[metrics]` extra.
 
-Register a collector for each server of the process, and expose the registry as usual::
+Register a collector for each server in the process, and expose the registry as usual::
 
     from prometheus_client import REGISTRY, start_http_server
 
@@ -9,9 +9,9 @@ Register a collector for each server of the process, and expose the registry as 
             start_http_server(9100)
             ...
 
-Servers of `quorum.aio` and `quorum.blocking` can be exported as well. Each request for the metrics
-costs one `Server.statistics()`. In another thread than trio's, which `start_http_server` uses, the
-numbers may belong to slightly different moments.
+Servers from `quorum.aio` and `quorum.blocking` can be exported too. Each scrape costs one
+`Server.statistics()` call. If the scrape runs outside the trio thread, as with `start_http_server`,
+the values may be sampled at slightly different times.
 """
 
 from __future__ import annotations
@@ -92,13 +92,13 @@ USUAL_ERRORS = (
 
 
 class ServerCollector(Collector):
-    """Provides the metrics of one server, labelled with its name."""
+    """A Prometheus collector for one server's metrics, labelled with the server's name."""
 
     def __init__(self, server: Server | ServerFacade[Any]) -> None:
         self._server = server.inner if isinstance(server, ServerFacade) else server
 
     def describe(self) -> Iterator[Metric]:
-        """Yield nothing: all servers of a process have the same names of metrics."""
+        """Yield nothing, so that all servers in a process can share the same metric names."""
         yield from ()
 
     def collect(self) -> Iterator[Metric]:
@@ -112,7 +112,7 @@ class ServerCollector(Collector):
 
 @contextmanager
 def exported(server: Server | ServerFacade[Any], registry: CollectorRegistry) -> Iterator[None]:
-    """Register a server for the `with` block; raise `ValueError` if one of its name is there."""
+    """Export a server's metrics in the `with` block; raise `ValueError` if its name is taken."""
     with collected(ServerCollector(server), registry):
         yield
 

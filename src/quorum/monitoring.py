@@ -1,6 +1,7 @@
-"""Answers the health checks and the requests for metrics of one server, without a web framework.
+"""Serves one server's health checks and metrics over HTTP, without a web framework.
 
-Each connection carries one request. Only its first line counts, and nothing can be changed.
+Each connection carries one request, of which only the request line is parsed. All endpoints are
+read-only.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ async def serve_monitoring(
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Answer `/health/live`, `/health/ready` and `/metrics` at this host and port, until cancelled.
+    """Serve `/health/live`, `/health/ready` and `/metrics` on this host and port, until cancelled.
 
     Start it with `nursery.start`, which raises `OSError` if the port is in use.
     """

@@ -1,9 +1,10 @@
-"""A server as a program, with the application that follows `--` on its command line.
+"""Runs a server as a program, along with the application given after `--` on its command line.
 
-The application starts when the server is ready, and gets each signal as if it ran alone.
+The application starts once the server is ready, and receives signals as if it had been started
+directly.
 
-This is no supervisor. Nothing is restarted: if either of the two exits, so does the other. So the
-application and its server always come from the same start, and thus from the same release.
+This is not a supervisor, and nothing is restarted: if either process exits, so does the other. The
+application and its server therefore always start together and run the same release.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ SAVE_PAUSE_FACTOR: Final = 4
 
 
 def add_application(parser: ArgumentParser) -> None:
-    """Declare the application's command, as `application`."""
+    """Add an `application` argument to the parser, for the application's command line."""
     text = "optional, after --: an application that starts and ends with the server"
     # With `nargs="*"`, Python 3.11 accepts no options between two positional arguments.
     argument = parser.add_argument("application", nargs="+", metavar="COMMAND", help=text)
@@ -71,12 +72,12 @@ async def run_program(
     http: Address | None,
     command: Sequence[str] | None,
 ) -> int:
-    """Run a server until a signal or its application's exit, and return the exit status.
+    """Run a server until a signal arrives or its application exits; return the exit status.
 
     Args:
-        opening: runs the server. A stop signal cancels it while it is being entered.
-        settings: those of the server, from which the application gets the variables for
-            `connect()`. With None, it gets `os.environ` as `opening` has left it.
+        opening: the context manager that runs the server. A stop signal during startup cancels it.
+        settings: the server's settings, exported to the application as environment variables for
+            `connect()`. With None, the application inherits `os.environ` as `opening` left it.
         http: the address for `/health/live`, `/health/ready` and `/metrics`, if any.
         command: the application and its arguments, if there is one.
 

@@ -1,4 +1,4 @@
-"""Recovery from the loss of a majority, from Python. Operators use the command `quorum recover`."""
+"""Recover from permanent quorum loss in Python. Operators use the `quorum recover` command."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ __all__ = ["recover"]
 
 
 async def recover(storage: Storage, members: Members, *, first_index: Index | None = None) -> None:
-    """Make the data of one surviving server a new cluster, after a majority is lost for good.
+    """Turn one surviving server's data into a new cluster after permanent quorum loss.
 
-    Everything in its log counts as committed, and writes that only the others had are lost. Unlike
-    the command `quorum recover`, this makes no copy of the data first.
+    Everything in the survivor's log is treated as committed, and writes that reached only the other
+    servers are lost. Unlike the `quorum recover` command, this does not back up the data first.
 
     Args:
-        storage: the storage of a server that does not run. It is loaded and closed.
-        members: the members of the new cluster; best this server alone.
+        storage: the storage of a stopped server. It is loaded and closed.
+        members: the members of the new cluster, ideally just this server.
         first_index: the index at which the new log begins. It must exceed every index that any
-            cluster with this data has reached; None: the time in microseconds.
+            cluster with this data has reached. Defaults to the current time in microseconds.
 
     Raises:
         ConfigError: this server is not one of the voters, or the first index is not beyond its log.
-        StorageError: the storage is damaged or in use.
+        StorageError: the storage is corrupt or in use.
 
     """
     try:

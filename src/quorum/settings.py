@@ -18,8 +18,8 @@
     key = "/etc/shop/n1.key"
     authority = "/etc/shop/ca.pem"
 
-Variables such as `QUORUM_NAME=n1` or `QUORUM_RAFT_HEARTBEAT=0.1` replace settings of the file. So
-all servers can have the same file, and differ in one variable. Arguments replace both.
+Environment variables such as `QUORUM_NAME=n1` or `QUORUM_RAFT_HEARTBEAT=0.1` override the file, so
+all servers can share one file and differ in a single variable. Arguments override both.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
 __all__ = ["Parts", "Settings", "load_settings"]
 
 PREFIX: Final = "QUORUM_"
-"""The beginning of the names of the variables."""
+"""The prefix of the environment variables."""
 
 ONLY_NAME: Final = "n1"
 ONLY_ADDRESS: Final = "127.0.0.1:0"
@@ -73,7 +73,7 @@ TABLES: Final[Mapping[str, Any]] = {"raft": Config, "tls": Tls}
 
 
 class Parts(TypedDict):
-    """The arguments of `open_server` besides the name and the state machine."""
+    """The arguments of `open_server` other than the name and the state machine."""
 
     storage: JournalStorage
     links: TcpLinks
@@ -130,32 +130,37 @@ def _check_text(_: Settings, attribute: Attribute[str], value: object) -> None:
 
 @frozen(kw_only=True)
 class Settings:
-    """The settings of one server. Raise `ConfigError` if one of them is invalid."""
+    """One server's settings. Raises `ConfigError` if any is invalid."""
 
     name: NodeId = field(validator=_check_text)
     """The server's name, which is unique in its cluster."""
     cluster: str = field(validator=_check_text)
-    """The cluster's name. Servers of other clusters are refused."""
+    """The cluster name. Servers from other clusters are rejected."""
     directory: Path = field(converter=_directory)
     """The directory for this server's journal and snapshots, which must contain nothing else."""
     members: Mapping[NodeId, str] = field(factory=dict, converter=parse_members)
-    """The members with which the cluster is bootstrapped, and where to look for them
-    (`host:port`). Later each server tells the cluster its own address. Never change the names. A
-    server that is not listed waits until it is added (`Server.add_member`)."""
+    """The initial members and their addresses (`host:port`).
+
+    After bootstrap, each server advertises its own address. Never change the names. A server that
+    is not listed waits to be added (`Server.add_member`).
+    """
     listen: str = field()
-    """`host:port`; by default this server's address in `members`. If that has a host name other
-    than `localhost`, the server listens on all addresses of its machine, at that port. A name says
-    how the others reach a server: here it may mean loopback, an old address, or nothing yet."""
+    """The `host:port` to listen on. Defaults to this server's address in `members`.
+
+    If that address uses a host name other than `localhost`, the server listens on all interfaces at
+    that port. The name tells peers how to reach the server, but locally it may resolve to loopback,
+    to an old address, or not at all.
+    """
     raft: Config = field(factory=Config)
     tls: Tls | None = None
     secret: str | None = field(default=None, repr=False)
     """The output of `quorum secret`, which is used instead of `tls`."""
     secret_file: str | Path | None = None
-    """A file with the secret."""
+    """A file containing the secret."""
     insecure: bool = field(default=False, converter=_insecure)
-    """Allows a port outside loopback without a secret or `tls`."""
+    """Allow listening on a non-loopback address without a secret or `tls`."""
     join: tuple[str, ...] = field(default=(), converter=_seeds)
-    """Servers (`host:port`) of the cluster to which this one adds itself; they may include it."""
+    """Addresses (`host:port`) of servers in the cluster to join; may include this server."""
 
     @listen.default
     def _usual_listen(self) -> str:
@@ -221,12 +226,12 @@ class Settings:
             )
 
     async def join_cluster(self, server: Server, links: TcpLinks) -> None:
-        """Carry out `join`, if it is set. Run this in the background for as long as the server."""
+        """Join the cluster if `join` is set. Run as a background task while the server runs."""
         forget_init(self.directory)  # the journal has the founder now
         await Joiner(server, links, self.join).run()
 
     def check_protection(self) -> None:
-        """Raise `ConfigError` if the server would be open to strangers without `insecure`."""
+        """Raise `ConfigError` if the port would be exposed unauthenticated without `insecure`."""
         is_protected = any(each is not None for each in (self.tls, self.secret, self.secret_file))
         if not (is_protected or self.insecure or is_local(parse_address(self.listen))):
             raise ConfigError(
@@ -267,14 +272,15 @@ async def _check_seeds(settings: Settings, ours: Members) -> bool:
 def load_settings(
     file: str | Path | None = None, *, default_cluster: str = "", **given: Any
 ) -> Settings:
-    """Combine the given settings that are not None, the variables and the file, in that order.
+    """Load settings from non-None arguments, the environment and the file, in priority order.
 
-    A server with an empty directory founds a cluster after `quorum init`, or if it is one of the
-    `members` and has no `join`. On loopback, one without a name, members and `join` does so too.
+    A server with an empty directory bootstraps a cluster after `quorum init`, or if it is one of
+    the `members` and has no `join`. On loopback, so does a server with no name, `members` or
+    `join`.
 
     Raises:
-        ConfigError: a setting is missing, unknown, or is invalid. The text names the sources,
-            the setting, and what is allowed.
+        ConfigError: a setting is missing, unknown or invalid. The message names the sources, the
+            setting and its valid values.
 
     """
     found, source = read(file, PREFIX, tables=TABLES, error=ConfigError)

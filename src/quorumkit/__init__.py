@@ -1,8 +1,9 @@
-"""Helpers that `quorum`, `rumor` and `catalog` share, for programs that are built on the toolkit.
+"""Utilities shared by `quorum`, `rumor` and `catalog`, for programs built on the toolkit.
 
-A daemon or an adapter, such as those in `apps/`, can treat signals, addresses, listeners, files and
-retries as the library does, and can offer its trio code to asyncio and to threads by the same
-bridge (`Portal`). An application that only uses Raft, gossip or the registry needs none of this.
+Daemons and adapters, like the ones in `apps/`, can use them to handle signals, addresses,
+listeners, files and retries as the library does, and to expose trio code to asyncio and threads
+through the same bridge (`Portal`). Applications that just use Raft, gossip or the registry do not
+need this module.
 """
 
 from quorumkit._lazy import lazy_names

@@ -1,11 +1,11 @@
-"""Keeps the pauses of Python's garbage collector short, in the processes that only run a server.
+"""Keeps garbage collection pauses short in dedicated server processes.
 
-A full collection visits each object, and stops all threads meanwhile. With a large state that takes
-longer than an election timeout, and frees nothing, because a state cannot contain itself. So the
-objects that survive a slow collection are *frozen*: later collections skip them.
+A full collection stops all threads while it visits every object. With a large state this takes
+longer than an election timeout and frees nothing, because the state contains no cycles. Objects
+that survive a slow collection are therefore *frozen*, and later collections skip them.
 
-A frozen object is still freed with its last reference, but a frozen cycle never is. That is why the
-library does not do this in the process of an application.
+Reference counting still frees frozen objects, but frozen cycles leak. The library therefore never
+does this in an application's process.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _OLDEST_GENERATION: Final = 2
 
 @contextmanager
 def short_collections() -> Iterator[None]:
-    """Within the block, freeze the survivors of each slow collection."""
+    """Shorten GC pauses within the block by freezing the survivors of each slow collection."""
     began = 0.0
 
     def on_collection(phase: str, details: dict[str, int]) -> None:

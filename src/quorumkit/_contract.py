@@ -1,4 +1,4 @@
-"""The errors with which both cores refuse a driver that breaks their contract."""
+"""The errors that both cores raise when a driver violates their contract."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Describes a sequence by its difference from an earlier one, which the receiver already has.
+"""Encodes a sequence as a delta against an earlier one that the receiver already has.
 
-A difference is a list of *spans*, and the new items in their order. A span is `(start, count)` for
-items of the earlier sequence, or `(NEW, count)` for so many of the new ones. It names no key and no
-removed item, so it reveals nothing but the new sequence.
+A delta is a list of *spans*, plus the new items in order. A span is `(start, count)` for items from
+the earlier sequence, or `(NEW, count)` for the next `count` new items. A delta mentions no keys or
+removed items, so it reveals nothing but the new sequence.
 """
 
 from __future__ import annotations

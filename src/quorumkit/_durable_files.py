@@ -1,4 +1,4 @@
-"""Small files that survive a power cut."""
+"""Small files that survive a power failure."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def unfinished_path(path: Path) -> Path:
 
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644, shared: bool = False) -> None:
-    """Replace a file such that after a power cut it is the old one or the new one.
+    """Replace a file atomically, so that a power failure leaves the old or the new contents.
 
-    In a folder that is `shared` with other programs, the unfinished file has a random name. In our
-    own folders it has a fixed name, so that leftovers from crashes do not pile up. Then only one
-    writer may write the file at a time, and it should collect the data only once it is its turn.
+    If the directory is `shared` with other programs, the temporary file gets a random name.
+    Otherwise its name is fixed, so that crashes do not accumulate leftovers. In that case, writers
+    must take turns, and each should gather its data only once its turn has come.
 
     Raises:
-        OSError: the file is the old one.
+        OSError: the file still has its old contents.
 
     """
     unfinished = unfinished_path(path) if shared else path.with_name(f"{path.name}.tmp")

@@ -1,13 +1,13 @@
-"""The base class of errors that say what became of a request, and helpers for exceptions.
+"""The base class for errors that state a request's outcome, and exception helpers.
 
-The code that raises an error knows what was wrong. Whether the request took effect follows from the
-class of the error, so the class adds that sentence:
+The code that raises an error knows what went wrong. Whether the request took effect follows from
+the error's class, so the class appends that sentence:
 
     Unavailable("no leader is known")  # prints as: no leader is known. Nothing was written.
 
-To quote one error in another, or to send it to another process, use `reason_of`. The sentence of
-the inner error would be repeated, or even be false: the last attempt of a call may have written
-nothing, although an earlier attempt did.
+To quote one error in another, or to send it to another process, use `reason_of`. Otherwise the
+inner error's outcome would be duplicated, or even wrong: the last attempt of a call may have
+written nothing even though an earlier attempt did.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ IN_DOUBT: Final = "The request may have happened, or may yet: read the state bef
 
 
 class ErrorWithOutcome(Exception):
-    """An error whose text is its `reason`, followed by its `outcome`."""
+    """An error whose message is its `reason`, followed by its `outcome`."""
 
     outcome: str = ""
-    """The sentence that says what became of the request."""
+    """The sentence that states the request's outcome."""
 
     @property
     def reason(self) -> str:
@@ -34,12 +34,12 @@ class ErrorWithOutcome(Exception):
 
 
 class InterruptedRequest(ErrorWithOutcome):
-    """An error that can end a request both before and after the request was sent."""
+    """An error that can interrupt a request either before or after it was sent."""
 
     def __init__(self, *args: object, in_doubt: bool = True) -> None:
         super().__init__(*args)
         self.in_doubt = in_doubt
-        """False if the request has had no effect, and will have none."""
+        """True if the request may have taken effect, or still may."""
         self.outcome = IN_DOUBT if in_doubt else NOT_WRITTEN
 
 
@@ -51,7 +51,7 @@ def with_outcome(reason: str, outcome: str) -> str:
 
 
 def reason_of(error: BaseException) -> str:
-    """Return the text of any error, without the sentence that its class adds."""
+    """Return an error's message, without the outcome sentence that its class appends."""
     return error.reason if isinstance(error, ErrorWithOutcome) else str(error)
 
 

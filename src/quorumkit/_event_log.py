@@ -1,4 +1,4 @@
-"""Structured logging: each record has a message, and its fields as attributes."""
+"""Structured logging: each record carries a message, plus its fields as attributes."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ def log_event(
     exc_info: BaseException | bool | None = None,
     **fields: object,
 ) -> None:
-    """Log a text with `%(name)s` for its fields.
+    """Log a structured event, substituting its fields for `%(name)s` placeholders in `text`.
 
-    The record has the fields, and the name of the event, as attributes. Programs rely on these
-    names: docs/reference/monitoring.md lists them all.
+    The fields and the event name become attributes of the log record. Programs rely on these names:
+    docs/reference/monitoring.md lists them all.
     """
     arguments = [fields] if fields else []  # `logging` takes an empty mapping for a value
     logger.log(

@@ -1,4 +1,4 @@
-"""Imports of libraries that only an extra installs."""
+"""Imports optional dependencies, which are installed through extras."""
 
 from __future__ import annotations
 

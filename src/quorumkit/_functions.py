@@ -1,4 +1,4 @@
-"""Checks and calls of the functions that users give to the library."""
+"""Validates and calls user-supplied functions."""
 
 from __future__ import annotations
 

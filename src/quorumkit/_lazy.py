@@ -1,6 +1,6 @@
-"""Packages that import their public names when these are first used.
+"""Lazy imports: a package loads each public name on first use.
 
-So a program that needs one name does not load everything, and a command prints its help at once.
+A program that needs one name does not load everything, and commands print their help instantly.
 """
 
 from __future__ import annotations

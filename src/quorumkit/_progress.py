@@ -1,4 +1,4 @@
-"""Lets a command say how far a long operation has got. Only `show_progress` shows that."""
+"""Progress reporting for long operations, displayed only inside `show_progress`."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ _SHOWN: ContextVar[_Progress | None] = ContextVar("progress", default=None)
 
 
 def note_progress(step: str, done: int = 0, total: int = 0) -> None:
-    """Name the present step. If its size is known, add the finished and the total bytes."""
+    """Report the current step and, if known, its completed and total bytes."""
     if (progress := _SHOWN.get()) is not None:
         progress.text = f"{step}: {done / 1e6:.0f} of {total / 1e6:.0f} MB" if total else step
 
 
 @contextmanager
 def show_progress() -> Iterator[None]:
-    """Write the last note of this context to standard error, at intervals."""
+    """Periodically print this context's latest `note_progress` report to standard error."""
     progress, ended, began = _Progress(), Event(), monotonic()
 
     def show() -> None:

@@ -33,7 +33,7 @@ def read(
 def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any:
     """Build an instance of the attrs class `kind` from a table whose keys are its fields.
 
-    Raises `error`, the caller's own class; the message begins with `where`.
+    Invalid input raises the exception class `error`, with a message that starts with `where`.
     """
     if not isinstance(table, dict):
         raise error(f"{where} must be a table")

@@ -1,6 +1,6 @@
 """The differences between Linux, macOS and Windows: files, sockets, processes and signals.
 
-No other module asks which system it runs on, unless its whole purpose belongs to one system.
+No other module checks the platform, unless it is entirely platform-specific.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def signals_named(*names: str) -> tuple[signal.Signals, ...]:
 STOP_SIGNALS: Final = signals_named("SIGINT", "SIGTERM", "SIGBREAK")
 """The signals that ask a program to stop. On Windows other programs can send only Ctrl-Break."""
 RELOAD_SIGNALS: Final = signals_named("SIGHUP")
-"""The signal that asks a daemon to read its settings again, if the system has one."""
+"""The signal that asks a daemon to reload its settings, if the platform has one."""
 SUSPEND_SIGNALS: Final = signals_named("SIGTSTP", "SIGTTIN", "SIGTTOU")
 """The signals with which a terminal suspends a job."""
 _OWN_SIGNALS: Final = signals_named(
@@ -73,10 +73,11 @@ _SWITCHING: Final[list[None]] = []
 
 
 def switch_threads_often() -> None:
-    """Let a thread that computes, as for a snapshot, delay the event loop only briefly.
+    """Shorten the GIL switch interval, so that CPU-bound threads barely delay the event loop.
 
-    After each system call the loop waits for the interpreter's lock for up to one switch interval.
-    That belongs to the whole process, so only our own programs shorten it for good.
+    While a thread is busy, for example with a snapshot, the loop waits up to one switch interval
+    for the GIL after each system call. The setting is process-wide, so only our own programs change
+    it permanently.
     """
     sys.setswitchinterval(SWITCH_SECONDS)
 
@@ -100,7 +101,7 @@ def switching_often_in_thread() -> Iterator[None]:
 
 
 def describe_errno(number: int) -> str:
-    """Return the system's text for an error like `os.strerror`, also for a socket on Windows."""
+    """Like `os.strerror`, but also handles Windows socket errors."""
     if sys.platform == "win32" and number in _WINSOCK_ERRORS:
         import ctypes  # noqa: PLC0415
 
@@ -161,9 +162,10 @@ def read_at(descriptor: int, size: int, offset: int) -> bytes:
 
 
 def sync_file(descriptor: int) -> None:
-    """Return when the data and the size of a file would survive a power cut.
+    """Flush a file's data and size to disk, so that they survive a power failure.
 
-    On macOS `fsync` leaves the data in the cache of the drive; see its manual page.
+    On macOS, a plain `fsync` is not enough: it leaves the data in the drive's cache (see its manual
+    page).
     """
     if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
         _sync_drive(descriptor, full_sync)
@@ -172,10 +174,10 @@ def sync_file(descriptor: int) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Return when all changes of names in a directory would survive a power cut.
+    """Flush a directory's entries to disk, so that they survive a power failure.
 
-    Windows cannot open a directory for this. NTFS logs such changes, and writes that log with the
-    next sync of any file.
+    Windows cannot open a directory for this. NTFS journals such changes and flushes its journal
+    with the next sync of any file.
     """
     if IS_WINDOWS:
         return
@@ -231,9 +233,9 @@ def lock_file(path: Path) -> ExitStack:
 
 
 def open_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
-    """Return a socket to bind, which forked children close. One for IPv6 serves IPv4 too.
+    """Return an unbound socket that is closed in forked children. IPv6 sockets are dual-stack.
 
-    macOS refuses a datagram that exceeds the send buffer, which has 9,216 bytes by default.
+    macOS rejects a datagram that exceeds the send buffer, which is 9,216 bytes by default.
     """
     opened = socket.socket(family, kind)
     close_in_children(opened)
@@ -390,9 +392,10 @@ def end_with_parent() -> Callable[[], object] | None:
 
 
 def end_process_group(pid: int, *, force: bool) -> None:
-    """Send SIGTERM or SIGKILL to a process that leads a group, and to the rest of that group.
+    """Send SIGTERM, or SIGKILL with `force`, to the process group led by `pid`.
 
-    Windows has neither, and ends this one process at once. It may have ended already.
+    Windows has neither signal, so it terminates just that process, immediately. It is not an error
+    if the process has already exited.
     """
     if hasattr(os, "killpg"):
         with suppress(ProcessLookupError, PermissionError):  # macOS: all of them are zombies
@@ -414,7 +417,7 @@ def require_trio(package: str) -> None:
 def explain_failed_start(error: BaseException) -> BaseException:
     """Return the error to raise if trio could not start in a background thread.
 
-    Under mod_wsgi `signal.signal` does nothing, so trio takes any thread for the main one.
+    Under mod_wsgi `signal.signal` does nothing, so trio mistakes any thread for the main thread.
     """
     if "mod_wsgi" in sys.modules and isinstance(error, trio.TrioInternalError):
         return RuntimeError(
@@ -425,7 +428,7 @@ def explain_failed_start(error: BaseException) -> BaseException:
 
 
 def require_real_threads() -> None:
-    """Raise `RuntimeError` if gevent or eventlet has replaced the modules that trio runs on."""
+    """Raise `RuntimeError` if gevent or eventlet has monkey-patched modules that trio needs."""
     for library, module, is_patched, parts in (
         ("gevent", "gevent.monkey", "is_module_patched", ("select", "socket", "threading")),
         ("eventlet", "eventlet.patcher", "is_monkey_patched", ("select", "socket", "thread")),
@@ -439,7 +442,7 @@ def require_real_threads() -> None:
 
 
 def allow_open_files(wanted: int) -> int:
-    """Raise this process's limit of open files if need be, and return how many of `wanted` fit."""
+    """Raise the process's open file limit if necessary; return how many of `wanted` fit."""
     if sys.platform == "win32":  # it has no such limit for sockets
         return wanted
     import resource  # noqa: PLC0415 - Windows lacks it

@@ -1,5 +1,5 @@
-"""The parts of `quorum bench`, which the benchmarks of the repository use too. They are not public.
+"""The internals of `quorum bench`, shared with the repository's benchmarks.
 
-`cluster` starts node programs and gives them orders; `node` is the program for a replicated class.
-It makes the `calls` in a closed loop (`load`), and `show` prints and draws the results.
+`cluster` starts and controls node programs. `node` is the program for a replicated class, which
+issues the `calls` in a closed loop (`load`). `show` prints and plots the results.
 """

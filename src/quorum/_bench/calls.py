@@ -1,4 +1,4 @@
-"""The calls to measure, written as in Python: `put(f"key-{n % 1000}", 5)` or `stock.count()`."""
+"""The calls to measure, in Python syntax: `put(f"key-{n % 1000}", 5)` or `stock.count()`."""
 
 from __future__ import annotations
 

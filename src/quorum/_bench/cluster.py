@@ -1,13 +1,14 @@
-"""Runs node programs as processes on loopback, and drives them by lines of JSON.
+"""Runs node programs as processes on loopback and controls them with JSON lines.
 
-A node program, in any language, takes `--id I --peers HOST:PORT,... --dir D`. It reads orders on
-its standard input, prints events on its standard output, and ends when its input ends:
+A node program, in any language, takes `--id I --peers HOST:PORT,... --dir D`. It reads commands
+from standard input, prints events to standard output, and exits at end of input:
 
     at the start                                       {"ev": "ready"}
     {"cmd": "role"}                                    {"ev": "role", "leader": true}
     {"cmd": "load", "c": 16, "warm": 1, "secs": 3}     the three events of `quorum._bench.load`
 
-Each program may know further orders and fields. It reports an error as {"ev": "failed", "text": T}.
+A program may support additional commands and fields. It reports errors as {"ev": "failed", "text":
+T}.
 """
 
 from __future__ import annotations

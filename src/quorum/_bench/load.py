@@ -1,4 +1,4 @@
-"""The common code of node programs: their options, their events, and a closed loop of callers.
+"""Code shared by node programs: options, events and a closed-loop load generator.
 
 A loop prints {"ev": "begin"} after its warm-up, {"ev": "end"} after the measurement, and then
 {"ev": "result", "ops": N, "secs": S, "ops_s": R, "p50_ms": A, "p99_ms": B, "max_ms": C, "errs": E}.

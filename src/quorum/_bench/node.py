@@ -1,7 +1,7 @@
 """The node program for a replicated class: a server, or a client, whose callers are asyncio tasks.
 
-Its order `load` has the field `call`, whose text is that of a `CallTemplate`. The order `call`
-makes such a call once, and `snapshot` takes a snapshot. Each is answered by an event of its name.
+The `load` command takes a `CallTemplate` string in its `call` field. The `call` command makes one
+such call, and `snapshot` takes a snapshot. Each responds with an event of the same name.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The output of measurements: progress, tables and plots."""
+"""Benchmark output: progress, tables and plots."""
 
 from __future__ import annotations
 

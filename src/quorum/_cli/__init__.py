@@ -1,1 +1,1 @@
-"""The command `quorum`. Its entry point is in `app`, and each subcommand has a module."""
+"""The `quorum` command. The entry point is in `app`, and each subcommand has its own module."""

@@ -1,15 +1,17 @@
-"""Declare that the state of one server is right, when no server can prove that of its own.
+"""Declare one server's state authoritative when no server can prove that its state is correct.
 
     quorum accept /var/lib/shop
 
-Use it only when an error names it. Answers that callers got may be contradicted afterwards.
+Use this only when an error message tells you to. The accepted state may contradict results that
+callers have already received. It applies in two cases:
 
-- A server refuses to start, because edited code would replay its log. Run this for each server that
-  refuses, and start them. It is safer to run the old code once, if you can.
-- The states differ, and none has a majority, or no server with the right one is left. Run this for
-  ONE server, which may be running. The others take its state, once they run the same code.
+- A server refuses to start because it would replay its log with modified code. Run this for each
+  affected server, then start them. If you can, it is safer to run the old code once instead.
+- The replicas have diverged, and either no state has a majority or no server with the correct state
+  remains. Run this for ONE server, which may be running. The others adopt its state once they run
+  the same code.
 
-It concerns only the present case, and no later one.
+The acceptance covers the current incident only.
 
 The exit status is 0 on success, 1 if it was refused, and 2 for invalid arguments.
 """

@@ -1,4 +1,4 @@
-"""Operate the servers of a class, of SQLite or of a registry. Each command has its own --help."""
+"""Operate a replicated class, SQLite database or registry. Each command has its own --help."""
 
 from __future__ import annotations
 

@@ -1,16 +1,16 @@
-"""Save a backup of a running cluster, and restore it as a new cluster.
+"""Back up a running cluster, or restore a backup as a new cluster.
 
     quorum backup save 10.0.0.1:7000,10.0.0.2:7000 FILE
     quorum backup restore FILE DIRECTORY --name n1 --cluster shop
 
-A backup has the state after all writes that were complete when it was requested. `restore` checks
-the file, and puts it into the empty data directory of ONE server, which becomes the only member of
-a new cluster. Start that server, and add the others with empty directories.
+A backup includes every write that completed before it was requested. `restore` verifies the file
+and installs it in the empty data directory of ONE server, which becomes the sole member of a new
+cluster. Start that server, then add the others with empty directories.
 
-`save` never replaces the backup of another cluster. It saves beside that file then, and fails.
-After two seconds, both commands show their progress on standard error.
+`save` never overwrites a backup of a different cluster: it saves next to that file and exits with
+an error. After two seconds, both commands start reporting progress on standard error.
 
-The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
+The exit status is 0 on success, 1 on error, and 2 for invalid arguments.
 """
 
 from __future__ import annotations

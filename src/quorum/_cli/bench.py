@@ -1,17 +1,17 @@
-"""Measure the commands and queries of a replicated class, on three durable servers on this machine.
+"""Benchmark a replicated class's commands and queries on three local, durable servers.
 
     quorum bench shop:Shop
     quorum bench shop:Shop "restock(f'item-{n % 1000}', 5)" "count('item-1')" --plot shop.svg
 
-Write each call as in Python. Its arguments may use the names in the module of the class, and `n`,
-which counts the calls from 0. "stock.count()" calls a part of the object. Without calls, all
-commands and public methods are measured that need only texts, numbers, booleans or bytes.
+Write each call in Python syntax. Arguments may use any name in the class's module, and `n`, which
+numbers the calls from 0. "stock.count()" calls a part of the object. If you give no calls, the
+benchmark covers all commands and public methods that need only strings, numbers, booleans or bytes.
 
-Each caller is an asyncio task that awaits `do` or `read` in a loop. The calls are measured in their
-order on one cluster, so a query finds what the commands before it have written. The servers are
-processes with the default settings. They and their data are removed at the end.
+Each caller is an asyncio task that awaits `do` or `read` in a loop. The calls are measured in order
+on the same cluster, so a query sees what earlier commands wrote. The servers are separate processes
+with default settings. They are stopped and their data is deleted afterwards.
 
-The exit status is 1 if a call that you have named raises an error, or nothing could be measured.
+The exit status is 1 if a call that you specified raises an error, or if nothing could be measured.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""Let the next server that starts in this directory found a new cluster, of a class or of SQLite.
+"""Make the next server started in this directory bootstrap a new cluster (class or SQLite).
 
     quorum init /var/lib/shop
 
-Run this once in a cluster's life, on one machine, as the server's user. Then start all servers
-with the same --join. Never put it into a start script, because a lost disk would then lead to a
-second cluster.
+Run this once per cluster, on one machine, as the user that runs the server. Then start all servers
+with the same --join. Never put it in a startup script: losing the disk would then create a second
+cluster.
 
-The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
+The exit status is 0 on success, 1 on error, and 2 for invalid arguments.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""Describe a server's data directory: `quorum inspect DIRECTORY`. Changes nothing.
+"""Describe a server's data directory without modifying it: `quorum inspect DIRECTORY`.
 
-Prints the segments of the journal, the snapshots, the state that a restart would find, and all
-damage; with `--records` also each record. The exit status is 0 if these files are intact, 1 if they
-are not, and 2 if the directory cannot be read. If the server is running, its last record may look
-torn, because it is being written. Only a server can check the files of SQLite, in `state/`.
+Prints the journal segments, the snapshots, the state that a restart would recover, and any
+corruption. `--records` also lists every record. If the server is running, its last record may
+appear torn because it is still being written. The SQLite files in `state/` can be checked only by a
+server.
+
+The exit status is 0 if the files are intact, 1 if they are not, and 2 if the directory cannot be
+read.
 """
 
 from __future__ import annotations

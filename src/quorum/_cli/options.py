@@ -1,4 +1,4 @@
-"""Arguments that several commands have: the servers, their secret, and a data directory."""
+"""Arguments shared by several commands: the servers, their secret and a data directory."""
 
 from __future__ import annotations
 

@@ -1,26 +1,26 @@
-"""Recover from the permanent loss of a majority: `quorum recover DIRECTORY ...`.
+"""Recover from permanent quorum loss: `quorum recover DIRECTORY ...`.
 
-Raft cannot do this, by design: without a majority of the old configuration it is impossible to know
-what was committed. So this is an unsafe operation, for the case that the disks of a majority will
-never come back. It takes the directory of ONE surviving server, which must not run, and makes it a
-new cluster with a new ID. All that is in its log counts as committed. Sessions end, clients notice
-the change, and no index is used twice.
+Raft cannot do this, by design: without a majority of the old configuration, there is no way to know
+what was committed. Recovery is therefore unsafe, and is only for when a majority of the disks are
+gone for good. It turns the directory of ONE surviving server, which must be stopped, into a new
+cluster with a new ID. Everything in its log is treated as committed. Sessions expire, clients
+detect the change, and no index is reused.
 
-    1. Stop all servers that are left. Run this on each of them, with --members and its own name,
-       without --yes: it changes nothing, and tells where the log ends. Choose the one whose last
-       entry has the highest term; among equals, the highest index.
-    2. Run it on that one again, with --yes.
+    1. Stop all remaining servers. Run this on each of them, with --members and its own name,
+       without --yes: this is a dry run that shows where the log ends. Choose the one whose last
+       entry has the highest term; break ties by the highest index.
+    2. Run it again on that server, with --yes.
     3. Start it, and add the other servers with empty directories, as usual.
-    4. Never start the other servers on their old disks again. The new cluster refuses them, but a
-       majority of them would go on as the old one.
+    4. Never start the other servers on their old disks again. The new cluster rejects them, but a
+       majority of them would carry on as the old cluster.
 
-It also rescues a file-level copy of a running server, if the data in that copy is intact.
+This also recovers a file-level copy of a running server, provided that the copied data is intact.
 
-Without --yes nothing is changed. With it the files are copied first, by default into the folder
-DIRECTORY/before-recovery-1, so the directory may be a mount point.
+Nothing is modified without --yes. With it, the files are backed up first. The default location is
+DIRECTORY/before-recovery-1, so DIRECTORY can be a mount point.
 
-The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid
-arguments.
+The exit status is 0 if recovery succeeded (or would succeed), 1 if it was refused, and 2 for
+invalid arguments.
 """
 
 from __future__ import annotations

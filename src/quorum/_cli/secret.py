@@ -1,10 +1,10 @@
-"""Print a new secret, which closes a cluster to strangers and encrypts its traffic.
+"""Print a new shared secret, which authenticates a cluster's peers and encrypts its traffic.
 
     quorum secret > site.key
 
-Only your account can read that file. Copy it to each machine, and give it to all servers, clients
-and commands, with --secret-file or in QUORUM_SECRET_FILE. Each holder can do everything: read,
-write, and change the members.
+The file is made readable by your account only. Copy it to each machine and pass it to all servers,
+clients and commands with --secret-file or QUORUM_SECRET_FILE. Anyone who holds the secret has full
+access: they can read, write and change the membership.
 """
 
 from __future__ import annotations

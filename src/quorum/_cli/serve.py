@@ -1,27 +1,28 @@
-r"""Run one server of a replicated class until SIGTERM or SIGINT. Programs use `quorum.connect`.
+r"""Run one server of a replicated class until SIGTERM or SIGINT. Clients use `quorum.connect`.
 
-A cluster of one server, for development, alone or with its application:
+A single-server cluster for development, on its own or with its application:
 
     quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
     quorum serve shop:Shop --data-dir data -- gunicorn web:app
 
-The application starts when the server is ready, and its `connect()` needs no arguments. It gets
-each signal unchanged, except that SIGHUP becomes SIGTERM. If either exits, so does the other. To
-deploy, restart the whole command. For a registry, use `python -m catalog serve`.
+The application starts when the server is ready, and its `connect()` needs no arguments. Signals are
+forwarded to it unchanged, except that SIGHUP becomes SIGTERM. If either process exits, so does the
+other. To deploy, restart the whole command. For a registry, use `python -m catalog serve`.
 
-Several machines share a secret; see `quorum secret`. Run `quorum init data` once, on one of them.
-Their commands then differ only in --listen:
+Servers on different machines share a secret; see `quorum secret`. Run `quorum init data` once, on
+one of them. Their command lines then differ only in --listen:
 
     quorum serve shop:Shop --data-dir data --secret-file site.key --listen 10.0.0.2:7000 \
         --join 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000
 
-Or give each its --name and the same --members. That cluster is founded when all members run. Any
-other server with a --name, and without --join, waits until `quorum members ... add` adds it.
+Alternatively, give each server its own --name and the same --members. The cluster then bootstraps
+once all members are running. Any other server with a --name but no --join waits to be added with
+`quorum members ... add`.
 
-Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
+Options override environment variables such as QUORUM_NAME, which override the --config file.
 
 The exit status is 0 after a signal, 1 if the server could not start or had to stop, and 2 for
-invalid arguments. If the application has failed, it is that of the application.
+invalid arguments. If the application fails, its exit status is used instead.
 """
 
 from __future__ import annotations

@@ -4,12 +4,13 @@
     quorum show 10.0.0.1:7000 orders.17.total
 
 A field is a path of names, keys and positions. The read is linearizable, and the command does not
-need the class. Times are printed as in ISO 8601, and other values that JSON lacks as their `str`.
+need the class. Times are printed in ISO 8601 format, and other values that JSON cannot represent
+are converted with `str`.
 
-With --stale the given server answers from its own state, without asking the others. That works
-without a majority, and when the servers' states have diverged.
+With --stale, the given server responds from its local state without contacting the others. This
+works even without a quorum, or when the replicas have diverged.
 
-The exit status is 0 on success, 1 after an error, and 2 for invalid arguments.
+The exit status is 0 on success, 1 on error, and 2 for invalid arguments.
 """
 
 from __future__ import annotations

@@ -1,19 +1,20 @@
-"""Show the members of a cluster, its leader, and the release and readiness of each server.
+"""Show a cluster's members and leader, and each server's release and readiness.
 
     quorum status 10.0.0.1:7000
 
-One address is enough, because that server names the others. Each server answers for itself, so
-this also works without a leader. A release is the version of the class, and a checksum of its types
-and code: servers with the same files, or the same `__release__`, show the same one.
+One address is enough to discover the other servers. Each server reports its own status, so this
+works even without a leader. A release consists of the class's version and a checksum of its types
+and code. Servers with the same files, or the same `__release__`, show the same release.
 
 Below the table is the library version: the version of quorumkit's own replicated code that the
-cluster uses. It rises by itself once all members support a newer one.
+cluster uses. It advances automatically once all members support a newer one.
 
-The last line says how many servers the cluster can lose now. Only voters count that are ready, and
-that reach each other. These lines go to standard error, so a script reads only the table.
+The last line shows the failure tolerance: how many servers the cluster can currently lose. It
+counts only voters that are ready and can reach each other. Both lines go to standard error, so
+scripts see only the table.
 
-The exit status is 0 if all members are ready, 1 if one is not or cannot save its state, and 2 for
-invalid arguments.
+The exit status is 0 if all members are ready, 1 if any member is not ready or cannot save its
+state, and 2 for invalid arguments.
 """
 
 from __future__ import annotations

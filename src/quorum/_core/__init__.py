@@ -1,1 +1,1 @@
-"""The pure core. `quorum.core` describes it, and has its public names."""
+"""The sans-IO Raft core. `quorum.core` documents it and exports its public names."""

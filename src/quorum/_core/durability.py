@@ -2,7 +2,7 @@
 
 Figure 2: "Updated on stable storage before responding to RPCs". The core never blocks. Instead each
 `Persist` has a ticket, each held message names the ticket that it needs, and `Persisted(ticket)`
-releases all messages up to that ticket. Writes complete in order, so one sync can confirm many
+releases all messages up to that ticket. Writes complete in order, so one fsync can confirm many
 tickets.
 
 This module also tracks the last durable index of the local log (`durable`). A leader counts itself,

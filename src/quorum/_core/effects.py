@@ -1,6 +1,6 @@
 """Effects: the actions that `Raft.step` asks the driver to perform.
 
-The driver may perform each effect immediately (see `quorum._core.durability`). It must keep the
+The driver may perform each effect immediately (see `quorum._core.durability`). It must preserve
 order only within three groups: the `Persist` effects, the `Send` effects for one peer, and the
 `Apply`, `Restore` and `Snapshot` effects.
 """
@@ -17,7 +17,7 @@ from quorum._core.messages import Entries, Index, Message, NodeId, SnapshotMark,
 
 
 class Role(Enum):
-    """A server is in one of three states (§5.1)."""
+    """The three states that a server can be in (§5.1)."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -25,22 +25,22 @@ class Role(Enum):
 
 
 class Refusal(Enum):
-    """The reason why a request was refused. Nothing was written, except possibly with `UNKNOWN`."""
+    """Why a request was rejected. Nothing was written, except possibly with `UNKNOWN`."""
 
     NOT_LEADER = "not leader"
-    """Ask the leader; its name comes with the refusal when it is known."""
+    """Retry on the leader. The refusal includes its name, if known."""
     REMOVED = "removed from the cluster"
-    """This server gets no more entries; ask another one."""
+    """This server no longer receives entries. Try another server."""
     STALLED = "the disk has stalled"
-    """A write takes longer than `Config.disk_grace`; ask another server."""
+    """A disk write has exceeded `Config.disk_grace`. Try another server."""
     DIFFERS = "the state of this server differs from that of the majority"
-    """Its results would be wrong; ask another server."""
+    """This server's state has diverged, so its results would be wrong. Try another server."""
     TIED = "the servers' states have diverged, and none has a majority"
-    """A read could return another result on each server, so it would not be linearizable."""
+    """Each server could return a different result, so a read would not be linearizable."""
     OVERLOADED = "overloaded"
-    """Too many bytes wait for a majority or for the state machine: back off."""
+    """Too much data is waiting to be committed or applied. Back off and retry."""
     DISK_FULL = "the leader's disk is full"
-    """Reads go on. Commands are accepted again when there is room."""
+    """Reads still work. Commands are accepted again once disk space is available."""
     TRANSFERRING = "leadership is being handed over"
     """A leadership transfer takes at most one election timeout; retry after it."""
     CHANGE_PENDING = "a change of members is under way, or this leader has not committed yet"
@@ -48,25 +48,25 @@ class Refusal(Enum):
     CONFLICT = "the configuration is not the expected one"
     """Read the current configuration, then retry if the change is still needed."""
     UNKNOWN = "passed on to the leader, which did not answer"
-    """It may have been written: the outcome is unknown."""
+    """The outcome is unknown: the request may have been written."""
     TOO_OLD = "a member's machine does not understand this version, or has not said so yet"
     """Install the newer release on every member and learner first; see `Refuse.detail`."""
     PAUSED = "writes are paused while a migration is rehearsed"
     """Retry after the upgrade."""
     REHEARSAL_OUTDATED = "commands may have changed the state since the migration was rehearsed"
-    """Rehearse it again."""
+    """Rehearse the migration again."""
     PASSED = "the cluster is at a later version already"
     """A cluster cannot be downgraded."""
     NO_TAKEOVER = "the target was told to take over, but did not become leader in time"
-    """It may still do so: check which server leads."""
+    """The target may still take over. Check which server is the leader."""
     NO_MAJORITY = "too many of these voters have lost their disks or do not answer"
-    """Start them, and wait until they have caught up."""
+    """Start the missing voters and wait for them to catch up."""
     TOO_EARLY = "the change needs voters whose first answer has not reached this leader yet"
-    """Retry: within an election timeout they answer, or the refusal becomes `NO_MAJORITY`."""
+    """Retry. Within an election timeout, the voters respond or this becomes `NO_MAJORITY`."""
     TOO_LARGE = "the configuration is too large"
     """Use fewer servers, or shorter names and addresses."""
     UNFIT = "the server is no voter, is behind or does not answer, or no voter would be left"
-    """The first three refuse a transfer of leadership, and the last a change of members."""
+    """The transfer target cannot lead, or the membership change would leave no voter."""
 
 
 @final
@@ -97,9 +97,9 @@ class SendSnapshot:
 class Persist:
     """Make this state durable in one atomic write, then report `Persisted(ticket)`.
 
-    `term` and `vote` are always the newest. `entries` are appended after whatever is before
-    `entries.first`, and replace what was there. `reset` empties the log and starts it after a
-    snapshot that is already on our disk.
+    `term` and `vote` are always current. `entries` are appended after the entry preceding
+    `entries.first`, replacing any existing entries from there on. `reset` empties the log and
+    starts it after a snapshot that is already on our disk.
     """
 
     ticket: Ticket
@@ -169,13 +169,13 @@ class Answer:
 
 @frozen
 class Refuse:
-    """The tagged request was refused."""
+    """The tagged request was rejected."""
 
     tag: Tag
     reason: Refusal
     leader: NodeId | None = None
     detail: str = ""
-    """More about the reason, for people. With `TOO_OLD` it names the members."""
+    """Human-readable details. For `TOO_OLD`, the names of the outdated members."""
 
 
 @frozen
@@ -194,7 +194,7 @@ class Report:
     """Log a message for operators."""
 
     event: str
-    """A stable, machine-readable name of the event."""
+    """A stable, machine-readable event name."""
     text: str
     """The message, without the server's name."""
     warning: bool = True
@@ -214,4 +214,4 @@ Effect: TypeAlias = (
     | Trim
     | Report
 )
-"""Anything that the core asks of its driver."""
+"""Any action that the core asks its driver to perform."""

@@ -1,4 +1,4 @@
-"""Events: the only input of `Raft.step`."""
+"""Events: the only input to `Raft.step`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from quorum._core.messages import (
 )
 
 Tag: TypeAlias = int
-"""The driver's ID of a request, unique while the server runs. The answer carries it too."""
+"""A request ID chosen by the driver, unique while the server runs. The response echoes it."""
 
 Ticket: TypeAlias = int
 """The sequence number of a `Persist`. Confirming a ticket also confirms all earlier ones."""
@@ -32,7 +32,7 @@ Ticket: TypeAlias = int
 class Recovered:
     """The persistent state of Figure 2, as loaded from storage at startup.
 
-    The log may still have entries that the snapshot covers, but there is no gap between the
+    The log may still contain entries that the snapshot covers, but there is no gap between the
     snapshot and the log: `entries.first <= mark.index + 1`.
     """
 
@@ -54,12 +54,12 @@ class Received:
     sender: NodeId
     message: Message
     identity: Identity = ANONYMOUS
-    """The sender's `Raft.identity`. Only cores without a server ID may leave it out."""
+    """The sender's `Raft.identity`. Only cores without a server ID may omit it."""
 
 
 @frozen
 class PeerStopped:
-    """A peer's connection broke and its port is closed, so its process has probably ended.
+    """A peer's connection broke and its port is closed, so its process has probably exited.
 
     This is only a hint, which may be late or wrong.
     """
@@ -69,7 +69,7 @@ class PeerStopped:
 
 @frozen
 class SearchEnded:
-    """The driver has looked for an existing cluster, and found that of `peer`, or none."""
+    """The driver's search for an existing cluster found either `peer`'s cluster or none."""
 
     peer: NodeId = ""
     cluster_id: ClusterId = ""
@@ -77,7 +77,7 @@ class SearchEnded:
 
 @frozen
 class PartReceived:
-    """A large message is on its way between this server and `peer`, and a part of it has arrived.
+    """Part of a large message in transit between this server and `peer` has arrived.
 
     No heartbeat can overtake the message, so its progress counts as contact. Like `PeerStopped`
     this is only a hint, which may be late or wrong.
@@ -85,13 +85,13 @@ class PartReceived:
 
     peer: NodeId
     server_id: ServerId = ""
-    """The `Identity.server_id` at the other end, because another disk may have taken the name."""
+    """The peer's `Identity.server_id`, since a different disk may have taken over its name."""
 
 
 @final
 @define(unsafe_hash=True)
 class Proposed:
-    """A request to append these commands to the log, consecutively and all or none.
+    """A request to append these commands to the log, consecutively and atomically.
 
     Answered by `Admit` (with their log index) or `Refuse`.
     """
@@ -112,7 +112,7 @@ class ReadRequested:
     lease: bool = False
     """If True, the read uses this server's lease, or asks for one (`Config.read_lease`)."""
     max_age: float = 0.0
-    """The accepted staleness in seconds; 0 requests a linearizable read."""
+    """The maximum staleness in seconds; 0 requests a linearizable read."""
 
 
 @frozen
@@ -143,9 +143,9 @@ class UpgradeProposed:
     tag: Tag
     version: int
     rehearsed: Index | None = None
-    """The index of the state on which the migrations have succeeded; None if there are none."""
+    """The index at which the migrations were rehearsed successfully; None if there are none."""
     founding: bool = False
-    """True in a new cluster, which does not wait for the members that have never answered."""
+    """True in a new cluster, which does not wait for members that have never responded."""
 
 
 @frozen
@@ -159,7 +159,7 @@ class TransferRequested:
 @final
 @define(unsafe_hash=True)
 class Persisted:
-    """Everything up to and including this ticket is durable: it survives a power cut."""
+    """Everything up to and including this ticket is durable: it survives a power failure."""
 
     ticket: Ticket
 
@@ -187,7 +187,7 @@ class Compacted:
 
     mark: SnapshotMark
     keep_tail: bool = True
-    """False if the disk is full, so that no entry before the snapshot is kept."""
+    """False if the disk is full, in which case no entries before the snapshot are retained."""
 
 
 @frozen
@@ -199,7 +199,7 @@ class NotCompacted:
 
 @frozen
 class SnapshotRequested:
-    """A request to take a snapshot of everything applied so far, although none is due yet."""
+    """A request to snapshot everything applied so far, even though no snapshot is due."""
 
 
 @frozen
@@ -208,7 +208,7 @@ class SnapshotArrived:
 
     sender: NodeId
     term: Term
-    """The sender's term, as its `InstallSnapshot` had it."""
+    """The sender's term, from its `InstallSnapshot`."""
     round: int
     mark: SnapshotMark
 
@@ -229,19 +229,19 @@ class StateDiscarded:
 
 @frozen
 class StateBackedUp:
-    """The state of an outvoted server is saved, so a repair may replace it."""
+    """An outvoted server's state has been backed up, so a repair may replace it."""
 
 
 @frozen
 class RoomChanged:
-    """The disk has run out of room, or has some again. A leader without room refuses commands."""
+    """The disk has filled up or has space again. A leader with a full disk rejects commands."""
 
     is_full: bool
 
 
 @frozen
 class StateAccepted:
-    """An operator has declared the state of an outvoted server right."""
+    """An operator has declared an outvoted server's state authoritative."""
 
 
 Event: TypeAlias = (
@@ -267,4 +267,4 @@ Event: TypeAlias = (
     | RoomChanged
     | StateAccepted
 )
-"""Anything that a driver tells the core."""
+"""Any input that a driver passes to the core."""

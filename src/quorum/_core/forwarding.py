@@ -1,9 +1,9 @@
-"""Requests that are made at a follower, and forwarded to the leader.
+"""Forwards requests from a follower to the leader.
 
-Changes of members and versions are always forwarded, commands only with `Config.forward`. The
-leader appends the entries as its own and answers with their index. From then on the follower's
-caller waits until the follower has applied the entry at that index. A request or an answer
-may get lost; then the outcome is unknown, and the caller gets `Refusal.UNKNOWN`.
+Membership and version changes are always forwarded, commands only with `Config.forward`. The leader
+appends the entries as its own and responds with their index. From then on the follower's caller
+waits until the follower has applied the entry at that index. If the request or the response is
+lost, the outcome is unknown and the caller gets `Refusal.UNKNOWN`.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
 """Read leases: after a confirmed read, a server reads without messages for a short time.
 
-A lease counts from the moment at which that read began. The leader and any follower or learner can
-hold one. Only reads with `lease=True` use it. There are five rules:
+A lease is measured from when that read began. The leader and any follower or learner can hold one.
+Only reads with `lease=True` use it. There are five rules:
 
 1. **A new leader commits nothing for the length of a lease.**
-2. **A leader commits only entries that all holders have acknowledged,** until their leases end.
-3. **A follower that lacks an entry which a majority has gets no lease.**
-4. **A holder reads only when it has applied all that it has acknowledged** or, as the leader,
+2. **A leader commits only entries that all holders have acknowledged,** until their leases expire.
+3. **A follower gets no lease while it lacks an entry that a majority has stored.**
+4. **A holder reads only when it has applied everything it has acknowledged** or, as the leader,
    committed.
 5. **The length is in the log,** as `Members.read_lease`. A leader grants only a committed length,
-   and appends another one only when all leases have ended.
+   and appends another one only when all leases have expired.
 
 So a read under a lease sees every committed entry. The holder had acknowledged those that were
 committed before the grant (3) and those that its leader has committed since (2), and it has applied
@@ -17,18 +17,18 @@ them (4). No newer leader has committed any: the confirmed read proves that none
 the lease began (see `reads`), so each of them still waits (1). It waits long enough, because it has
 the committed length in its log, and no shorter one follows there while the lease lasts (5).
 
-- **Clocks** need not agree, but none may run over `CLOCK_RATIO_MAX` times as fast as another.
+- **Clocks** need not agree, but none may run more than `CLOCK_RATIO_MAX` times as fast as another.
   Otherwise a read can be stale. No clock can lose a commit, because leases only delay commits, and
-  elections know nothing of them. If a machine may be suspended, give the core a clock that counts
-  that time, such as `CLOCK_BOOTTIME`.
-- **Restarts and transfers** need no exception, and nothing is saved. A holder that restarts has no
-  lease. A leader that restarts has forgotten the holders, but can lead only in a new term, where
-  rule 1 holds. That goes for a sole voter too, whose learners may hold leases.
+  elections ignore them. If a machine may be suspended, give the core a clock that counts that time,
+  such as `CLOCK_BOOTTIME`.
+- **Restarts and transfers** need no special handling, and nothing is persisted. A holder that
+  restarts has no lease. A leader that restarts has forgotten the holders, but can lead only in a
+  new term, where rule 1 holds. This applies even to a sole voter, whose learners may hold leases.
 - **A holder is a disk,** not a name (`identity`, rule 2). If it is removed, or another disk takes
-  its name, it acknowledges nothing more, so commits wait until its lease ends.
+  its name, it acknowledges nothing more, so commits wait until its lease expires.
 - **A holder that fails** delays commits once, because rule 3 denies it the next lease.
 - **A snapshot** from the leader raises the commit index, so rule 4 waits until it is restored.
-- **A recovered cluster** is a new one. Its leader switches leases on again.
+- **A recovered cluster** is a new one. Its leader re-enables leases.
 
 Rule 1 resembles LeaseGuard (Davis et al., 2025), and rules 2 to 4 resemble "Paxos Quorum Leases"
 (Moraru et al., SoCC 2014). The lease of thesis 6.4.1 would help only the leader.

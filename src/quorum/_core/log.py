@@ -1,4 +1,4 @@
-"""The log of one server, in columns.
+"""A server's in-memory log, stored in columns.
 
 Appending a run costs one `extend` per column, and reading a run one slice per column. An entry
 takes about 25 bytes in addition to its payload.

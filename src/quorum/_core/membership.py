@@ -1,14 +1,14 @@
 """Membership changes by joint consensus (§6).
 
 A configuration takes effect as soon as it is in the log, and is derived from the log
-(`Log.members`). So truncating the log brings back the previous configuration, and installing a
-snapshot brings that of the snapshot. A change of voters goes through C_old,new, in which every
+(`Log.members`). So truncating the log restores the previous configuration, and installing a
+snapshot activates the snapshot's. A change of voters goes through C_old,new, in which every
 decision needs both majorities; when that is committed, the leader at that time appends C_new. A
 leader that is not in C_new leads until C_new is committed, not counting itself, then steps down.
 
-A change is begun only when the one before it is over and the leader has committed an entry of its
-own term (the correction of 2015 to the thesis): two leaders can then never hold configurations
-whose majorities do not overlap.
+A change starts only after the previous one has completed and the leader has committed an entry in
+its own term (the 2015 correction to the thesis). Two leaders can therefore never hold
+configurations with disjoint majorities.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
 """The RPCs of Figure 2 as values, and the log entries and configurations that they carry.
 
-The transport identifies the sender. This module has only data; the rules are in `quorum.core`.
+The transport identifies the sender. This module contains only data; the rules are in `quorum.core`.
 References are to the Raft paper (Ongaro and Ousterhout, 2014, the extended version) by section and
 figure, and to Ongaro's thesis by chapter.
 
-Treat all of them as immutable. The classes that every round of messages needs, here and among the
-events and effects, are not `frozen`, because a frozen instance takes three times as long to create.
+Treat all these values as immutable. The classes that every round of messages needs, here and among
+the events and effects, are not `frozen`, because a frozen instance takes three times as long to
+create.
 """
 
 from __future__ import annotations
@@ -23,12 +24,16 @@ NodeId: TypeAlias = str
 """A server's name, unique in its cluster. It stays the same when the server gets a new disk."""
 
 ServerId: TypeAlias = str
-"""Identifies a server's data directory: drawn at random when the directory is created. Empty for a
-core that runs without identities, as the paper has it."""
+"""A random ID assigned to a server's data directory when it is created.
+
+Empty for a core that runs without identities, as in the paper.
+"""
 
 ClusterId: TypeAlias = str
-"""Identifies a cluster from its bootstrap on. Two clusters never have the same one, even if they
-have the same name and members. Empty before the bootstrap."""
+"""A unique ID assigned to a cluster at bootstrap; empty until then.
+
+Two clusters never share an ID, even if they have the same name and members.
+"""
 
 Index: TypeAlias = int
 """Position of an entry in the log; the first is 1, and 0 is "before the log"."""
@@ -87,7 +92,7 @@ class Kind(IntEnum):
 
 @frozen
 class Entry:
-    """One entry, for reading and for tests: the cores work on `Entries`, a run of them."""
+    """A single log entry, for inspection and tests. The core works on runs of `Entries`."""
 
     index: Index
     term: Term
@@ -98,24 +103,26 @@ class Entry:
 
 @define
 class Entries:
-    """A run of consecutive log entries, as columns.
+    """A run of consecutive log entries, stored in columns.
 
-    Each field of the entries is kept in a sequence of its own. So handling a run of any length
-    takes a few list operations, and no object for each entry. Treat a run as a value: nothing may
-    change its columns once it is built.
+    Each field is stored in its own sequence, so handling a run of any length takes a few list
+    operations and no per-entry objects. Treat a run as immutable: never modify its columns after
+    construction.
     """
 
     first: Index
-    """Index of the first entry; of an empty run, the index it would have."""
+    """Index of the first entry or, for an empty run, the index that it would have."""
     terms: tuple[Term, ...] = ()
     stamps: tuple[int, ...] = ()
-    """Cluster time in milliseconds, given by the leader that appended the entry (see `clock`)."""
+    """Cluster time in milliseconds, set by the leader that appended the entry (see `clock`)."""
     kinds: bytes = b""
     payloads: tuple[bytes, ...] = ()
     packed: bytes | None = field(default=None, eq=False, repr=False, init=False)
-    """The bytes of the run in the format of `quorum.codec`, once they are known. A follower writes
-    to its disk the bytes that it has received, and a leader encodes a run only once for all
-    followers."""
+    """The cached `quorum.codec` encoding of the run, if available.
+
+    A follower writes the received bytes straight to disk, and a leader encodes a run only once for
+    all followers.
+    """
     last: Index = field(eq=False, repr=False, init=False)
     """Index of the last entry; one before `first` for an empty run."""
 
@@ -131,7 +138,7 @@ class Entries:
             yield Entry(index, term, stamp, Kind(kind), payload)
 
     def only_commands(self) -> bool:
-        """Return True if no entry is of another kind than `Kind.COMMAND`."""
+        """Return whether every entry is a `Kind.COMMAND`."""
         return not self.kinds.lstrip(b"\0")
 
     def of_kind(self, kind: Kind) -> Iterator[tuple[Index, bytes]]:
@@ -141,7 +148,7 @@ class Entries:
             yield self.first + place, self.payloads[place]
 
     def slice(self, start: Index, stop: Index) -> Entries:
-        """Return the part from index `start` up to, not including, index `stop`."""
+        """Return the entries from index `start` (inclusive) to index `stop` (exclusive)."""
         if start == self.first and stop == self.first + len(self.terms):
             return self
         low, high = start - self.first, stop - self.first
@@ -196,19 +203,19 @@ def _sorted_pairs(pairs: Iterable[Iterable[str]]) -> tuple[tuple[NodeId, str], .
 
 @frozen
 class Members:
-    """A configuration of the cluster (§6).
+    """A cluster membership configuration (§6).
 
-    Joint consensus is two sets of voters at once: `voters` is C_new, and while the change is under
-    way `outgoing` is C_old; a decision then needs a majority of both. `learners` receive the log
-    and do not vote (thesis 4.2.1); those of them that are `joining` become voters by themselves
-    once they have caught up, and in the same change the voters that they are `replacing` leave.
-    Names are sorted, so equal configurations are equal.
+    Joint consensus uses two sets of voters: `voters` is C_new and, during a change, `outgoing` is
+    C_old. Decisions then need a majority of both. `learners` receive the log but do not vote
+    (thesis 4.2.1). Learners listed in `joining` are promoted automatically once they catch up, and
+    the same change removes any voters that they are `replacing`. Names are sorted, so their order
+    does not affect equality.
 
     The leader fills in `cluster_id`, `server_ids` (see `extensions.identity`) and `read_lease`.
-    Leave them out when you ask for a change of members. They do not count when configurations are
-    compared, so you can compare the active one with the one that you asked for.
+    Omit them when requesting a membership change. Equality ignores them, so you can compare the
+    active configuration with the one you requested.
 
-    A name that is empty, or appears twice in one list, raises `ValueError`.
+    Raises `ValueError` if a name is empty or appears twice in one list.
     """
 
     voters: tuple[NodeId, ...] = field(default=(), converter=_sorted_names)
@@ -224,11 +231,11 @@ class Members:
     replacing: tuple[tuple[NodeId, NodeId], ...] = field(default=(), converter=_sorted_pairs)
     """Pairs of a joining learner and the voter whose place it will take."""
     read_lease: float = field(default=0.0, eq=False)
-    """The length of read leases in seconds; 0 if the cluster has none (see `lease`)."""
+    """The read lease duration in seconds; 0 if leases are disabled (see `lease`)."""
 
     @property
     def joint(self) -> bool:
-        """True if a change is under way."""
+        """True if a membership change is in progress."""
         return bool(self.outgoing)
 
     @property
@@ -241,7 +248,7 @@ class Members:
         return name in self.voters or name in self.outgoing
 
     def counts(self, name: NodeId, server_id: ServerId) -> bool:
-        """Return whether answers from this server ID count for this voter.
+        """Return whether responses from this server ID count for this voter.
 
         Before the bootstrap, and after `quorum recover`, the configuration has no server IDs, so
         any ID counts.
@@ -275,7 +282,7 @@ class Members:
 
     @classmethod
     def from_bytes(cls, payload: bytes) -> Members:
-        """Read what `to_bytes` wrote; raise ValueError on anything else."""
+        """Parse the output of `to_bytes`; raise ValueError if the payload is invalid."""
         fields = json.loads(payload)
         if not isinstance(fields, dict) or fields.keys() - {"read_lease"} != _MEMBERS_FIELDS:
             raise ValueError(f"a configuration has the fields {sorted(_MEMBERS_FIELDS)}")
@@ -307,7 +314,7 @@ class SnapshotMark:
     """A snapshot's metadata. The snapshot replaces the log up to and including `index` (§7).
 
     The mark at index 0 is the beginning of every log: its `members` are the configuration that the
-    cluster was bootstrapped with, empty on a server that waits to be added.
+    cluster was bootstrapped with, empty on a server that is waiting to be added.
     """
 
     index: Index = 0
@@ -326,7 +333,7 @@ class Identity:
 
     server_id: ServerId = ""
     cluster_id: ClusterId = ""
-    """Empty as long as the sender does not know that its cluster has been founded."""
+    """Empty until the sender knows that its cluster's bootstrap has been committed."""
     proposed_id: ClusterId = ""
     """While `cluster_id` is empty: the uncommitted cluster ID in the sender's log, if any."""
 
@@ -346,18 +353,18 @@ class RequestVote:
     pre_vote: bool = False
     """True for a PreVote request, which changes no state."""
     disrupt: bool = False
-    """The leader asked for this election (TimeoutNow): answer although a leader is alive."""
+    """The leader requested this election (TimeoutNow), so respond even if a leader is alive."""
 
 
 @frozen
 class VoteReply:
-    """Answer to RequestVote."""
+    """The response to RequestVote."""
 
     term: Term
     granted: bool
     pre_vote: bool = False
     removed: bool = False
-    """The candidate is not a member any more, and its log does not show that."""
+    """The candidate has been removed from the cluster, but its own log does not show this."""
     time: int = 0
     """The voter's cluster time, if both logs end in the same term (see `extensions.clock`)."""
 
@@ -376,34 +383,34 @@ class AppendEntries:
     reads that began after its round, and for a peer that was added after it."""
     entries: Entries
     time: int = 0
-    """When the leader sent it, in milliseconds of cluster time (see `extensions.clock`)."""
+    """The send time, in milliseconds of cluster time (see `extensions.clock`)."""
 
 
 @final
 @define(unsafe_hash=True)
 class AppendReply:
-    """Answer to AppendEntries and to an installed snapshot."""
+    """The response to AppendEntries or to an installed snapshot."""
 
     term: Term
     round: int
     match: Index | None
     """The follower's log durably matches the leader's up to this index; None if rejected."""
     hint_index: Index = 0
-    """When refused: the highest index at which the logs may still agree."""
+    """On rejection, the highest index at which the logs may still agree."""
     hint_term: Term = 0
-    """When refused: the follower's term at `hint_index` (0 if it does not know)."""
+    """On rejection, the follower's term at `hint_index` (0 if unknown)."""
     version: int = 1
-    """The highest version of commands that the follower's machine understands, or `NO_VERSION`."""
+    """The highest version that the follower's state machine supports, or `NO_VERSION`."""
     read_lease: float = 0.0
-    """The `Config.read_lease` of the follower; 0 if it wants no leases (see `lease`)."""
+    """The follower's `Config.read_lease`; 0 if it has leases disabled (see `lease`)."""
     release: int = 0
-    """The `StateMachine.release` of the follower."""
+    """The follower's `StateMachine.release`."""
 
 
 @final
 @define(unsafe_hash=True)
 class ConfirmLeader:
-    """The leader asks whether its term is still the newest (see `extensions.confirmation`)."""
+    """The leader asks whether its term is still current (see `extensions.confirmation`)."""
 
     term: Term
     round: int
@@ -433,7 +440,7 @@ class InstallSnapshot:
 
 @frozen
 class TimeoutNow:
-    """From the leader to its chosen successor: campaign at once (thesis 3.10)."""
+    """Tells the leader's chosen successor to start an election immediately (thesis 3.10)."""
 
     term: Term
 
@@ -456,12 +463,12 @@ class ReadIndexReply:
     context: int
     index: Index | None
     lease: float = 0.0
-    """The length of the lease that the follower holds from the time of its request; 0: none."""
+    """The duration of the follower's lease in seconds, counted from its request; 0 for none."""
 
 
 @frozen
 class Forward:
-    """A request that was made at a follower: commands (`Config.forward`), or a change."""
+    """A follower's request: commands (`Config.forward`), or a membership or version change."""
 
     term: Term
     context: int
@@ -476,7 +483,7 @@ class Forward:
 
 @frozen
 class ForwardReply:
-    """The index of the first entry in the leader's log, in `term`; None: nothing was written."""
+    """Where the leader appended a forwarded request, in `term`; None if nothing was written."""
 
     term: Term
     context: int
@@ -499,7 +506,7 @@ class Digest:
     results: int = 0
     """The sum of the checksums of all results since `start`."""
     format: int = 0
-    """A checksum of the way in which the state was encoded. Only equal formats are compared."""
+    """A checksum of the state's encoding. Digests are compared only if their formats match."""
 
 
 @frozen
@@ -508,14 +515,14 @@ class ServerDigests:
 
     server: NodeId
     environment: str
-    """The settings of its interpreter, one in each line (see `quorum._machine.environment`)."""
+    """The server's interpreter settings, one per line (see `quorum._machine.environment`)."""
     digests: tuple[Digest, ...]
     code: int = 0
-    """The identity of its code (see `quorum._machine.code_identity`)."""
+    """The identity of the server's code (see `quorum._machine.code_identity`)."""
     wanted: Index = 0
     """If not 0, the server asks for a comparison at this entry or a later one."""
     is_chosen: bool = False
-    """An operator has chosen its state, which so wins a tie."""
+    """An operator has chosen this server's state, so it wins a tie."""
 
 
 MemberSchemas: TypeAlias = tuple[tuple[NodeId, bytes], ...]
@@ -529,7 +536,7 @@ class Digests:
     term: Term
     rows: tuple[ServerDigests, ...]
     outvoted: bool = False
-    """The follower that sends this has a wrong state, or none."""
+    """The sending follower's state is incorrect or missing."""
     outvoted_code: int = 0
     """The code of an outvoted server: the follower's own, or any that the leader knows."""
     schemas: MemberSchemas = ()
@@ -550,4 +557,4 @@ Message: TypeAlias = (
     | ForwardReply
     | Digests
 )
-"""Anything that one server sends to another."""
+"""Any message between servers."""

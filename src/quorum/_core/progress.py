@@ -4,7 +4,7 @@
     REPLICATE  we do: send ahead without waiting (pipelining), up to a window
     SNAPSHOT   it needs entries that we no longer have: wait until the snapshot arrived
 
-Invariant: `match < next`. `match` never falls, whatever order replies come in.
+Invariant: `match < next`. `match` never decreases, even if replies are reordered.
 """
 
 from __future__ import annotations

@@ -118,7 +118,7 @@ _MESSAGES = frozenset(get_args(Message))
 
 
 class Raft:
-    """One server of a Raft cluster, as a deterministic state machine without I/O."""
+    """One Raft server, as a deterministic, sans-IO state machine."""
 
     def __init__(
         self,
@@ -139,14 +139,18 @@ class Raft:
     ) -> None:
         """Start as a follower (§5.2) from the recovered state.
 
-        A new cluster starts with the same `recovered.mark.members` on each of its servers; a server
-        that is to be added later starts with none. `random` must differ between servers and starts.
-        `machine_version` is the highest version of commands that the machine here understands. With
-        `searching` a server with an empty log starts no election before the event `SearchEnded`.
-        `applied` is the last entry of a machine that has its state already. It is 0, or an entry
-        from the snapshot's mark on; `Restore` and `Apply` are then left out up to there. With
-        the identity of an application's `code`, the server is not ready before a comparison. With
-        a `difference` from before the restart, it begins as outvoted or tied.
+        Every server of a new cluster starts with the same `recovered.mark.members`; a server to be
+        added later starts with none. `random` must differ between servers and between restarts.
+        `machine_version` is the highest version that the local state machine supports. With
+        `searching`, a server with an empty log starts no election until it receives `SearchEnded`.
+
+        `applied` is the last index applied by a state machine that already has its state. It must
+        be 0, or at least the snapshot's index. The core omits `Restore` and `Apply` effects up to
+        that index.
+
+        If `code` identifies the application's code, the server is not ready until its state has
+        been compared. If `difference` records a divergence from before the restart, the server
+        starts out outvoted or tied.
         """
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
@@ -182,8 +186,8 @@ class Raft:
         """Handle these events and all expired timers, and return the effects to perform.
 
         Raises:
-            ValueError: `now` goes back, or an event confirms work that the core has not asked for.
-            TypeError: an event, or its message, is not one of `quorum.core`.
+            ValueError: `now` went backwards, or an event confirms work that was never requested.
+            TypeError: an event or its message is not a `quorum.core` type.
 
         """
         state = self._state
@@ -234,11 +238,11 @@ class Raft:
 
     @property
     def member_schemas(self) -> Mapping[NodeId, bytes]:
-        """The `machine_schemas` of the members that are known to have others than this server."""
+        """The `machine_schemas` of each member whose schemas are known to differ from ours."""
         return self._state.member_schemas
 
     def last_agreed(self) -> Index:
-        """Return the last entry at which the state was right, which is `agreed` after a restart."""
+        """Return the last index known to have a correct state; pass it as `agreed` on restart."""
         return self._state.comparison.last_agreed
 
     @property
@@ -247,13 +251,13 @@ class Raft:
         return self._state.log.mark
 
     def mark_at(self, index: Index) -> SnapshotMark:
-        """Return the mark for a snapshot of an applied entry, from `snapshot_mark` on."""
+        """Return the mark for a snapshot at an applied index, no earlier than `snapshot_mark`."""
         return self._state.log.mark_at(index)
 
     def leased_index(self) -> tuple[Index, float]:
-        """Return the commit index, and until when the machine can be read without a barrier.
+        """Return the commit index, and the time until which reads need no barrier.
 
-        Each step can withdraw the result, so replace it before you perform that step's effects.
+        Any step can invalidate the result, so refresh it before performing that step's effects.
         """
         return self._state.commit, lease.readable_until(self._state)
 

@@ -1,17 +1,17 @@
 """Linearizable reads without writing to the log: ReadIndex (thesis 6.4).
 
 1. The leader must have committed an entry of its own term; until then it may not know which entries
-   are committed (§8). Reads that come earlier wait.
+   are committed (§8). Reads that arrive earlier wait.
 2. The leader notes its commit index as the read's index.
-3. The leader makes sure that it still leads: it sends a round of messages *after* the read came,
-   and waits until a majority has answered. Rounds are numbered, and an answer to an earlier round
+3. The leader confirms its leadership: it sends a round of messages *after* the read arrived, and
+   waits until a majority has responded. Rounds are numbered, and a response to an earlier round
    proves nothing. All reads of one step share a round, of AppendEntries or of the cheaper messages
    in `confirmation`.
 4. Once the machine has applied up to the read's index, the read may look at the state.
 
 A follower asks the leader for steps 1 to 3 and does step 4 itself. If the leader and that follower
 are a majority, as they are among three voters, the request itself replaces the round of step 3.
-`request_proves_term` has the argument. A server that holds a `lease` needs only steps 2 and 4.
+`request_proves_term` explains why. A server that holds a `lease` needs only steps 2 and 4.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 At the end of each step, the leader sends the new entries to every follower whose window has room,
 in parallel with its own disk write. It does not wait for the replies to earlier messages. When a
 follower rejects a message, the leader searches for the last entry that both logs share (probing),
-and goes back a whole term with each attempt. Entries are sent again only after a rejection, never
-because time has passed: on a slow link the first copy may still be on its way.
+and goes back a whole term with each attempt. Entries are retransmitted only after a rejection,
+never because time has passed: on a slow link the first copy may still be in flight.
 
 The follower applies the rules of Figure 2's "AppendEntries RPC" in order, and acknowledges entries
 only when they are durable.

@@ -2,11 +2,11 @@
 
 A server takes a snapshot when it has applied enough bytes since the last one, or when its driver
 asks for one, for example because replaying the log would take long. When the snapshot is durable,
-the core drops the log before it, except for a tail for followers that are a little behind.
+the core drops the log before it, except for a tail for slightly lagging followers.
 
-A snapshot of the leader is complete and durable on this server's disk before the core
-learns of it. It replaces the log and the state of the machine, unless this server has all of these
-entries already.
+A snapshot from the leader is complete and durable on this server's disk before the core learns of
+it. It replaces the log and the state, unless this server already has all the entries that it
+covers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A server's state: the fields of Figure 2, and those of the extensions.
+"""A server's state: the fields of Figure 2, plus the fields that the extensions need.
 
 The rules are functions over a `State` in the other files of this package; `raft.py` dispatches
-events to them. This module has their shared helpers: sending, deferring work to the end of the
+events to them. This module contains their shared helpers: sending, deferring work to the end of the
 step, and cluster time (see `extensions.clock`).
 """
 
@@ -99,16 +99,19 @@ class Pause:
 
 @frozen
 class Difference:
-    """This server's state is not that of some others. `str` gives it as a sentence."""
+    """A divergence between this server's state and others'. `str` describes it in a sentence."""
 
     first: Index
     last: Index
-    """The difference arose at one of the entries `first` to `last`, or outside any command. The
-    server's answers for these entries may have been wrong."""
+    """The end of the index range, `first` to `last`, in which the states diverged.
+
+    The cause is one of these entries, or a change outside any command. The server's results for
+    these entries may have been wrong.
+    """
     others: tuple[NodeId, ...]
-    """The servers that have the right state or, in a tie, another one."""
+    """The servers with the correct state or, in a tie, a different state."""
     outvoted: bool = True
-    """False for a tie, in which it is unknown which state is right."""
+    """False for a tie, in which the correct state is unknown."""
 
     def __str__(self) -> str:
         names = ", ".join(self.others)

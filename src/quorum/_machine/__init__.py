@@ -1,1 +1,1 @@
-"""The state machine: its interface, exactly-once sessions, and errors of one computer."""
+"""The state machine: its interface, exactly-once sessions and host-local errors."""

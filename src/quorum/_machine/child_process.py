@@ -1,13 +1,13 @@
-"""Serializes a large state in a forked process, as Redis does, while the server goes on.
+"""Serializes a large state in a forked process, as Redis does, while the server keeps running.
 
 Commands change a replicated object in place, so a thread would not see a consistent state, and a
 copy takes as long as the snapshot. `fork` gives a copy-on-write image within milliseconds. The
-child closes all files of its parent, only computes, and writes its result to a pipe:
+child closes all inherited files, serializes the state and writes the result to a pipe:
 
     succeeded u8 · length u64 · the data, or the text of the error
 
-A library with threads of its own, such as gRPC, starts them again in the child, where they fail
-without their files. So a process that has such threads does not fork.
+A library with its own threads, such as gRPC, restarts them in the child, where they fail because
+their files are closed. A process with such threads therefore never forks.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
 """The identity of an application's code: a hash of its files, or a declared `__release__`.
 
-The files are those that define the commands, and the application's files that these import
-(`quorum._machine.source_files`). They are read at the import, because a deployment may replace them
-while the process runs. Code without a file gets a random identity, so it always counts as edited.
+The hash covers the files that define the commands, and the application files that they import
+(`quorum._machine.source_files`). They are read at import time, because a deployment may replace
+them while the process runs. Code without a file gets a random identity, so it always counts as
+edited.
 
-Libraries, settings, data files and closures are not covered. So an equal identity is good evidence,
-but no proof, and `quorum._trio.replay_check` compares states and results first.
+Libraries, settings, data files and closures are not covered. A matching identity is thus strong
+evidence but not proof, so `quorum._trio.replay_check` compares states and results first.
 """
 
 from __future__ import annotations

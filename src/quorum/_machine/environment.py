@@ -1,7 +1,7 @@
-"""Describes the settings of this process that can change what a command does.
+"""Describes the process settings that can affect a command's behaviour.
 
-The library cannot change them for the commands alone, so the servers compare them. The seed of
-`hash` is left out: it differs by default, and the comparison of states shows its effects.
+The library cannot change them for the commands alone, so the servers compare them. The `hash` seed
+is excluded: it differs by default, and state comparison detects its effects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Distinguishes errors of one computer from errors that a command raises on every replica.
+"""Distinguishes host-local errors from errors that a command raises on every replica.
 
 An exception from a command can be its result only if every replica raises it. A *local* error comes
 from the memory, the disk or the stack of one server. If it counted as the result, that server would

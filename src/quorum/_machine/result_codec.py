@@ -1,4 +1,4 @@
-"""Encodes the results that sessions keep as CBOR, so that a repetition gets exactly the same one.
+"""Encodes cached session results as CBOR, so that a retry receives an identical result.
 
 Only plain values are accepted. Tuples, which CBOR would turn into lists, `Results`, and the two
 kinds of failures have tags of their own. Dicts keep their order.

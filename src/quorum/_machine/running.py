@@ -20,30 +20,35 @@ from quorumkit._behaviours import LIBRARY_VERSION, NEWEST_LIBRARY_VERSION
 
 @attrs.frozen
 class Moment:
-    """The number and the time of a command.
+    """The sequence number and time of a command.
 
-    It is the same on every replica. A parameter of this type is filled in when the command is
-    applied, and also when another command calls it:
+    A moment is identical on every replica. A parameter of this type is filled in when the command
+    is applied, and also when another command calls it:
 
         def acquire(self, owner: str, at: Moment = NOW) -> int: ...
 
-    The default satisfies type checkers, and tests that call the method themselves. A query gets no
-    moment.
+    The default value is for type checkers and for tests that call the method directly. Queries do
+    not receive a moment.
     """
 
     index: Index = 0
-    """The number of the call, which is unique and increasing. It is at least the log index, and
-    higher if calls have shared log entries. Commands that a command calls get its number."""
+    """The call's unique, increasing sequence number.
+
+    It is at least the log index, and higher if calls have shared log entries. Nested commands share
+    the outer command's number.
+    """
     time: float = 0.0
-    """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
-    there is no leader."""
+    """Cluster time in seconds, starting near 0; not a wall-clock time.
+
+    It is monotonic and pauses while there is no leader.
+    """
     version: int = 1
-    """The version that the cluster uses, which is that of the last `@migration` that has run."""
+    """The cluster's active version: the version of the last `@migration` that has run."""
 
     if not TYPE_CHECKING:  # type checkers would accept any attribute
 
         def __getattr__(self, name: str) -> Any:
-            """Supply the fields of `NOW`, which are unset so that no query takes them for real."""
+            """Supply the fields of `NOW`, which are left unset so that queries cannot use them."""
             if name not in _ZERO_MOMENT:
                 raise AttributeError(f"'Moment' object has no attribute {name!r}")
             if IN_QUERY.get():

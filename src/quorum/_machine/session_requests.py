@@ -2,11 +2,11 @@
 
     magic 4s · request u8 · session u64 · sequence u64 · below u64 · payload
 
-All numbers are little-endian. `below` says that the client has the results of all its commands with
-lower sequence numbers. In an OPEN, `sequence` and `below` are 0, and the payload is the requested
-time to live in milliseconds, as u64. Only an OPEN and a COMMAND have a payload.
+All numbers are little-endian. `below` acknowledges that the client has received the results of all
+its commands with lower sequence numbers. In an OPEN, `sequence` and `below` are 0, and the payload
+is the requested TTL in milliseconds, as u64. Only an OPEN and a COMMAND have a payload.
 
-The first byte of the magic occurs in no UTF-8 text and starts no CBOR item. Its last byte is the
+The first byte of the magic never occurs in UTF-8 and cannot start a CBOR item. Its last byte is the
 format's version. An application's command that starts with the magic must be sent in an envelope.
 """
 

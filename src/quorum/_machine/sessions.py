@@ -1,28 +1,29 @@
 """Client sessions: a state machine wrapper that applies commands exactly once (thesis 6.3).
 
-Raft alone applies a command at least once. If a leader crashes after it has committed a command,
-but before it has answered, the client can only send the command again. "The solution is for clients
-to assign unique serial numbers to every command. Then, the state machine tracks the latest serial
-number processed for each client, along with the associated response" (§8).
+Raft alone applies a command at least once. If a leader crashes after committing a command but
+before responding, the client can only retry. "The solution is for clients to assign unique serial
+numbers to every command. Then, the state machine tracks the latest serial number processed for each
+client, along with the associated response" (§8).
 
 **A session** is a row in a table that is itself replicated state: only committed entries change it,
-in the order of the log, and it is part of the snapshot. The ID of a session is a random number,
-which comes with the request that opens it. The row holds the results of the session's commands by
-sequence number. If a number has no result yet, the command is new, and is applied. If it has one,
-the command is a repetition: the result is returned again, and nothing is applied.
+in log order, and it is part of the snapshot. A session's ID is a random number supplied by the
+request that opens it. The row holds the results of the session's commands by sequence number. If a
+number has no result yet, the command is new and is applied. Otherwise it is a retry: the cached
+result is returned and nothing is applied.
 
-**The window.** A client may have several commands under way, and they may be appended in any order.
-With each it sends `below`, the lowest number whose result it still lacks. Earlier results are
-discarded, and a late duplicate of such a command is refused. Sequence numbers must stay within
+**The window.** A client may have several commands in flight, and they may be appended in any order.
+Each command carries `below`, the lowest number whose result the client still lacks. Earlier results
+are discarded, and a late duplicate of such a command is rejected. Sequence numbers must stay within
 `window_max` of `below`.
 
-**Expiry.** A session ends on request, or when it has been inactive for longer than its TTL in
-cluster time (see `Entries.stamps`). If the table is full, opening a session evicts the least
-recently active one. All replicas see the same timestamps, so they end the same sessions at the same
-entry. A command of an ended session is always refused, because it could be a duplicate.
+**Expiry.** A session is closed on request, or expires when it has been inactive for longer than its
+TTL in cluster time (see `Entries.stamps`). If the table is full, opening a session evicts the least
+recently active one. All replicas see the same timestamps, so they expire the same sessions at the
+same entry. A command from an expired or closed session is always rejected, because it could be a
+duplicate.
 
-**Memory.** All large results together may take `CACHE_BYTES_MAX`. A result that does not fit still
-reaches its caller, but a repetition of its command gets a `WithoutResult`.
+**Memory.** Large results are cached up to a total of `CACHE_BYTES_MAX`. A result that does not fit
+still reaches its caller, but a retry of its command gets a `WithoutResult`.
 
 **Runs.** Consecutive new commands go to the wrapped machine in one call. Any other entry, such as a
 duplicate or a keepalive, ends the run. A command without a session header passes through unchanged.
@@ -153,17 +154,17 @@ _DirectReply: TypeAlias = Callable[[], Any]
 
 
 class Sessions(StateMachine):
-    """A `StateMachine` around `machine` in which sessions have their commands applied once.
+    """A `StateMachine` wrapper that applies each session's commands exactly once.
 
-    The limits decide what is remembered and what is refused, so they are part of the replicated
-    state: the same on every server, for the life of the cluster. A snapshot with other limits is
-    refused. At most `CACHE_BYTES_MAX` of large results are remembered, and `window_max` small ones
-    for each session; acknowledgements from clients keep the usual size far lower.
+    The limits determine what is cached and what is rejected, so they are part of the replicated
+    state and must be the same on every server for the life of the cluster. A snapshot taken with
+    different limits is rejected. The cache holds at most `CACHE_BYTES_MAX` of large results, plus
+    `window_max` small results per session. Client acknowledgements normally keep it far smaller.
 
-    A result of a command in a session must be a plain value: None, bool, int, float, str, bytes,
+    The result of a command in a session must be a plain value: None, bool, int, float, str, bytes,
     `Failed`, or a list, tuple or dict of them. Any other result, and any that is too large, is
-    replaced by a `WithoutResult`, the same on every replica. A `Failed` that is too large keeps the
-    beginning of its reason.
+    replaced by a `WithoutResult`, the same on every replica. An oversized `Failed` has its reason
+    truncated.
 
     `len(sessions)` is the number of open sessions.
     """
@@ -177,15 +178,16 @@ class Sessions(StateMachine):
         ttl_ms: int = 600_000,
         result_bytes_max: int = 65_536,
     ) -> None:
-        """Wrap a machine.
+        """Wrap a state machine.
 
         Args:
             machine: a state machine in its initial state; it receives the unwrapped commands.
-            sessions_max: the limit on open sessions; one more evicts the least recently active.
+            sessions_max: the maximum number of open sessions. Opening another evicts the least
+                recently active one.
             window_max: the range of unacknowledged sequence numbers per session.
             ttl_ms: the maximum TTL, in milliseconds of cluster time; a client may ask for less. It
                 should exceed the longest expected outage of the leader or of a client's network.
-            result_bytes_max: the size limit of one cached result.
+            result_bytes_max: the maximum size of one cached result.
 
         Raises:
             ConfigError: a limit or the state machine is invalid.
@@ -219,7 +221,7 @@ class Sessions(StateMachine):
 
     @staticmethod
     def is_request(payload: bytes) -> bool:
-        """Return whether a session has proposed this payload of an entry."""
+        """Return whether this entry payload was proposed through a session."""
         return payload.startswith(MAGIC)
 
     def __len__(self) -> int:
@@ -240,7 +242,7 @@ class Sessions(StateMachine):
         self.machine.migrate(version)
 
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """End all sessions, because their newest results may be lost, and tell the machine."""
+        """Expire all sessions, whose latest results may be lost, and notify the state machine."""
         self._sessions.clear()
         self._deadlines.clear()
         self._cached_bytes = 0
@@ -295,11 +297,11 @@ class Sessions(StateMachine):
         return table + inside if isinstance(inside, bytes) else chain((table,), inside)
 
     def restore(self, snapshot: bytes) -> None:
-        """Restore the sessions and the machine of a snapshot.
+        """Restore the sessions and the wrapped state machine from a snapshot.
 
         Raises:
-            ValueError: it is damaged, not of a machine with sessions, or made under other limits;
-                nothing was restored.
+            ValueError: the snapshot is corrupt, has no session table, or was taken with different
+                limits. Nothing was restored.
 
         """
         image, rest = self._unpack(snapshot)

@@ -1,6 +1,6 @@
-"""Finds the files of an application that a module's `import` statements reach, and hashes them.
+"""Finds and hashes the application files reachable through a module's `import` statements.
 
-Nothing is imported for that, so the result does not depend on what the process has done so far.
+Nothing is actually imported, so the result does not depend on what the process has done so far.
 """
 
 from __future__ import annotations

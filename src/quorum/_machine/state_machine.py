@@ -1,8 +1,9 @@
 """The state machine interface that an application implements.
 
-Given the same commands in the same order, every replica must reach the same state and give the same
-results. So a state machine reads no clock, no source of randomness and no file. If it needs the
-time or a unique number, it uses the timestamp (`Entries.stamps`) or the index of the command.
+Given the same commands in the same order, every replica must reach the same state and return the
+same results. A state machine must therefore be deterministic, and must not read clocks, random
+sources or files. If it needs the time or a unique number, it uses the timestamp (`Entries.stamps`)
+or the index of the command.
 """
 
 from __future__ import annotations
@@ -32,87 +33,92 @@ from quorum.errors import (
 from quorumkit._functions import is_deferred
 
 SnapshotData: TypeAlias = bytes | Iterable[bytes]
-"""A state as bytes: whole, or in chunks (best of up to 1 MiB) that are made one by one."""
+"""A serialized state: either bytes, or lazily produced chunks (ideally up to 1 MiB each)."""
 
 VERSIONS_MAX: Final = 10_000
 """The highest version that a machine may declare, since an upgrade passes through each one."""
 
 
 class StateMachine(ABC):
-    """The base class of state machines. It gets commands in runs (batches of consecutive entries).
+    """Base class for state machines. Commands arrive in runs (batches of consecutive entries).
 
     A subclass implements `apply`, `snapshot` and `restore`. Everything else has a default.
     """
 
     version: int = 1
-    """The highest version of commands that the machine understands; it understands all before it.
-    See `Server.upgrade` for rolling upgrades."""
+    """The highest command version that the state machine supports.
+
+    It must support all earlier versions too. See `Server.upgrade` for rolling upgrades.
+    """
 
     release: int = 0
-    """A digest (64 bits) of the machine's types and migrations.
+    """A 64-bit digest of the state machine's types and migrations.
 
-    Servers report it to their leader, which learns from that when all of them run the same release.
-    An older release has a lower number.
+    Servers report it to the leader, which uses it to tell when they all run the same release. Older
+    releases have lower numbers.
     """
 
     in_thread: bool = False
-    """Set this to True to give a slow machine a thread of its own, so that heartbeats continue.
+    """Set to True to run a slow state machine in its own thread, so that heartbeats continue.
 
-    Then read it only through `Server.look`. While it lags by more than
-    twice `Config.snapshot_bytes`, commands raise `Overloaded`.
+    You must then read the state only through `Server.look`. While the state machine lags by more
+    than twice `Config.snapshot_bytes`, commands raise `Overloaded`.
     """
 
     @abstractmethod
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, in order; return one result for each.
 
-        A result that is a `Failed` is raised as `CommandFailed` to the caller that proposed the
-        command. Raising from here means that the machine itself is broken: the server stops. Runs
-        are split differently on different replicas, so a result may depend on the commands and
-        their order only, never on where a run begins.
+        Returning a `Failed` raises `CommandFailed` in the caller that proposed the command. Raising
+        an exception here means that the state machine itself is broken, and stops the server.
+        Replicas split the log into runs differently, so results may depend only on the commands and
+        their order, never on run boundaries.
         """
 
     @abstractmethod
     def snapshot(self) -> SnapshotData:
         """Return the whole state, from which `restore` can rebuild an equal state machine.
 
-        Nothing is applied until this returns, so it should be quick. A large state is returned as
-        an iterator of chunks, which is consumed in a worker thread while `apply` and `restore`
-        continue. It must not see their changes: give it copies, or references to immutable data
-        (copy on write). So this method may return a generator, but cannot `yield` itself. Chunk
-        boundaries do not matter. An error in the iterator or from here is logged: the server goes
-        on, and its log grows until a snapshot succeeds.
+        Nothing is applied until this method returns, so keep it fast. Return a large state as an
+        iterator of chunks, with any boundaries. A worker thread consumes the iterator while `apply`
+        and `restore` continue, and must not see their changes, so give it copies or references to
+        immutable data (copy-on-write). For the same reason, this method may return a generator but
+        must not `yield` itself.
+
+        Errors raised here or by the iterator are logged. The server keeps running, and its log
+        grows until a snapshot succeeds.
         """
 
     @abstractmethod
     def restore(self, snapshot: bytes) -> None:
-        """Replace the state by a snapshot that some replica took."""
+        """Replace the state with a snapshot, which may come from any replica."""
 
     # Large and slow machines.
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """Build a new state from a snapshot, and return a function that installs it.
 
-        Override this to restore a large snapshot incrementally; by default `restore` gets all of
-        it. This is called in a worker thread, while readers look at the machine: it must not touch
-        the present state. The returned function is called where commands are applied. Chunk
-        boundaries may differ from those of `snapshot`.
+        Override this to restore a large snapshot incrementally; the default passes the whole
+        snapshot to `restore`. It runs in a worker thread, concurrently with readers, so it must not
+        modify the current state. The returned function runs in the thread that applies commands.
+        Chunk boundaries may differ from the ones that `snapshot` produced.
         """
         return partial(self.restore, b"".join(chunks))
 
     def is_large(self) -> bool:
         """Return whether `snapshot` and `state_digest` would block the event loop for too long.
 
-        They are then called in a forked child process, or in a thread while nothing is applied (see
-        `Config.fork`). So they must only read memory, and change nothing.
+        If so, they run in a forked child process, or in a thread while commands are paused (see
+        `Config.fork`). They must then do nothing but read memory.
         """
         return False
 
     def quick_copy(self) -> StateMachine | None:
-        """Return a copy that later commands do not change, if that takes only milliseconds.
+        """Return a copy unaffected by later commands, or None if that would be slow.
 
-        Where a server cannot fork, a thread then reads this copy of a large state, and commands
-        need not wait. It is only asked for a snapshot or a digest.
+        Copying should take only milliseconds. A server that cannot fork reads this copy of a large
+        state in a thread, so commands need not wait. The copy is used only for snapshots and
+        digests.
         """
         return None
 
@@ -122,42 +128,43 @@ class StateMachine(ABC):
         """Switch to the behaviour of this version. A new state machine starts at version 1.
 
         Called at the same entry on every replica, once for each version. It is also called before
-        `restore`, for each version up to that of the snapshot. So it should only select the rules:
+        `restore`, for each version up to the snapshot's. It should therefore only select behaviour;
         change the state in `migrate`.
         """
 
     def migrate(self, version: int) -> None:
-        """Convert the state from the version before to this one, deterministically.
+        """Convert the state from the previous version to this one, deterministically.
 
-        Called after `upgrade`, at the same entry on every replica, and exactly once for each
-        version: in order if versions are skipped, and never for a snapshot that has the change.
+        Called after `upgrade`, at the same entry on every replica and exactly once per version. If
+        the cluster skips versions, their migrations run in order. It is never called for a snapshot
+        that has already been migrated.
         """
 
     def rehearsal(self, version: int) -> Callable[[], None] | None:  # noqa: ARG002 - a default
-        """Return a function that tries the migrations up to this version, and changes nothing.
+        """Return a function that does a dry run of the migrations up to this version.
 
-        `Server.upgrade` calls that function where commands are applied, while they are paused. If
-        it raises, the cluster stays at its version. By default there is no rehearsal, and an error
-        in `migrate` stops all servers.
+        `Server.upgrade` pauses commands and calls the function in the thread that applies them. The
+        function must not modify the state. If it raises, the cluster stays at its current version.
+        By default there is no rehearsal, and an error in `migrate` stops all servers.
         """
         return None
 
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """Prepare the state for a cluster that was recovered, or restored from a backup.
+        """Adjust the state after the cluster has been recovered or restored from a backup.
 
-        Commands that followed this state may be lost, although clients have their results. `index`
-        exceeds the index of each of them: continue counters from there, so that no version is used
-        twice. `stamp` is the cluster time in milliseconds. It is called on one server, before it
-        serves requests; the others receive the resulting state.
+        Later commands may have been lost even though clients received their results. `index` is
+        higher than the index of any lost command, so continue counters from there to avoid reusing
+        a version. `stamp` is the cluster time in milliseconds. This method is called on one server
+        before it serves requests; the others receive the resulting state.
         """
 
     # The comparison of replicas.
 
     def state_digest(self) -> SnapshotData:
-        """Return bytes that are equal on two replicas exactly if their states are.
+        """Return bytes that are equal on two replicas if and only if their states are equal.
 
-        Replicas are compared while they run if the class overrides this. If equal states always
-        have equal snapshots, `state_digest = snapshot` is enough.
+        Override this to enable divergence detection. If equal states always have equal snapshots,
+        `state_digest = snapshot` is enough.
 
         The bytes may be the state itself or a hash of it, whole or in chunks as from `snapshot`.
         They must not depend on a restart, or on whether a snapshot was restored. The longer this
@@ -167,61 +174,66 @@ class StateMachine(ABC):
 
     @property
     def has_digest(self) -> bool:
-        """True if replicas are compared. Only a wrapper of another machine overrides this."""
+        """True if replicas are compared. Only state machine wrappers override this."""
         return getattr(self.state_digest, "__func__", None) is not StateMachine.state_digest
 
     @property
     def digest_format(self) -> bytes:
-        """The name of the digest's encoding: only digests of the same format are compared.
+        """The name of the digest's encoding. Digests are compared only if their formats match.
 
-        A release that encodes the state in another way sets this class attribute to other bytes.
+        Change this class attribute in any release that encodes the state differently.
         """
         return b""
 
 
 @runtime_checkable
 class OnDisk(Protocol):
-    """A second base class for a `StateMachine` that keeps its state in files of its own.
+    """A mixin for a `StateMachine` that stores its state in its own files.
 
-    Inherit from it, so that Python reports a missing method. A machine that has the four methods
-    without inheriting counts too, as with any protocol.
+    Inherit from it so that Python reports missing methods. As with any protocol, implementing the
+    four methods without inheriting also works.
 
-    A restart applies only the entries that the machine lacks, and the log is compacted without a
-    snapshot. The machine runs in a thread. It must store `entries.last` atomically with the changes
-    of each `apply`. A crash may lose the runs after the last `sync`. `restore` must be atomic too;
-    override `restore_chunks` if a snapshot does not fit into memory.
+    A restart applies only the entries that the state machine is missing, and the log is compacted
+    without a snapshot. The state machine runs in a thread. It must store `entries.last` atomically
+    with the changes of each `apply`. A crash may lose the runs after the last `sync`. `restore`
+    must be atomic too; override `restore_chunks` if a snapshot does not fit in memory.
     """
 
     @abstractmethod
     def open(self, directory: Path | None) -> Index:
-        """Open the state in this folder, and return the index that it has; 0 if it is new.
+        """Open the state in this directory and return its applied index, or 0 if it is new.
 
-        With None the storage has no directory, as in tests. The machine then begins empty, and is
-        used like an ordinary one: in the event loop, with `snapshot` in place of `export`.
+        `directory` is None if the storage has no directory, as in tests. The state machine then
+        starts empty and is treated like an ordinary one: it runs in the event loop, and `snapshot`
+        is used instead of `export`.
         """
 
     @abstractmethod
     def sync(self, index: Index) -> None:
-        """Store this index, and make the whole state durable. An error stops the server.
+        """Store this index and make the whole state durable. An error stops the server.
 
-        Only after `DiskFull` it goes on, and calls this again later: raise it if that is safe.
-        This is also called after `migrate` and `after_recovery`. Commit their changes only here,
-        together with the index, so that they are not repeated after a crash.
+        The exception is `DiskFull`, after which the server keeps running and retries later. Raise
+        it only if a retry is safe.
+
+        This method is also called after `migrate` and `after_recovery`. Commit their changes only
+        here, together with the index, so that they do not run twice after a crash.
         """
 
     @abstractmethod
     def export(self) -> BinaryIO | Callable[[Path], None]:
-        """Return the present state for `restore`, as a file object that can `seek` and `read`.
+        """Return the current state for `restore`, as a readable, seekable binary file.
 
-        It is read in other threads while `apply` continues, must not see its changes, and is closed
-        afterwards. This happens only for a backup, or for a server that the log cannot catch up.
-        A machine that must first copy its state returns a function that writes it to a new file.
-        That needs free space, and must end within the timeout of a client that takes a backup.
+        Other threads read the file while `apply` continues, and must not see later changes. The
+        file is closed afterwards. Exports are needed only for backups and for servers that cannot
+        catch up from the log.
+
+        If the state has to be copied first, return a function that writes it to a new file. The
+        copy needs free disk space and must finish within the backup client's timeout.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """Release the files. This is also called after `open` or any other method has failed."""
+        """Close the files. Called even if `open` or another method has failed."""
 
 
 def check_usable(machine: object) -> None:
@@ -326,10 +338,12 @@ class Failed:
 
     reason: str
     details: bytes = field(default=b"", eq=False, repr=False)
-    """The exception of a replicated object's method; see `quorum._objects.failures`."""
+    """The encoded exception from a replicated method; see `quorum._objects.failures`."""
     traceback: Callable[[], ServerTraceback] | None = field(default=None, eq=False, repr=False)
-    """Formats the traceback for a caller. Paths and lines differ between servers, so sessions and
-    snapshots never keep it."""
+    """Formats the traceback for the caller.
+
+    Paths and line numbers differ between servers, so sessions and snapshots never store it.
+    """
 
 
 @frozen
@@ -370,12 +384,12 @@ def error_of(result: Failed | WithoutResult) -> QuorumError:
 
 
 class CommandMachine(StateMachine):
-    """A state machine that applies one command at a time. It is simpler, but a little slower.
+    """A simpler but slightly slower state machine that applies one command at a time.
 
-    An exception from `command` becomes a `Failed` result, the same on every replica, and does not
-    stop the server; a command that raises must have changed nothing. An error of this computer,
-    such as `MemoryError` or a full disk, does stop the server (see `quorum._machine.local_errors`).
-    Raise `MachineFailed` for any other error that the other replicas may not have.
+    An exception from `command` becomes a `Failed` result on every replica and does not stop the
+    server. A command that raises must leave the state unchanged. Host-local errors, such as
+    `MemoryError` or a full disk, do stop the server (see `quorum._machine.local_errors`). Raise
+    `MachineFailed` for any other error that might not occur on every replica.
     """
 
     @abstractmethod

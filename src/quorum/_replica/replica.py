@@ -1,4 +1,4 @@
-"""A replicated object: an instance of your own class that is the same on every server.
+"""A replicated object: an instance of your own class kept identical on every server.
 
 async with open_replica("n1", Counter(), storage=storage, links=links) as replica:
     await replica.do(Counter.add, 5)
@@ -85,18 +85,18 @@ TIMEOUTS_MAX: Final = 30
 
 
 class Replica(Generic[S]):
-    """A replicated object, or a part of one. Made by `open_replica`; any task may use it.
+    """A handle to a replicated object or one of its parts, usable from any task.
 
-    Every server accepts commands and reads. They are repeated while there is no leader, until the
-    timeout of `open_replica`; a cancel scope of trio can end them sooner. When the server here has
-    stopped, all methods raise `Stopped`.
+    `serve` and `open_replica` create it. Every server accepts commands and reads. While there is no
+    leader, they are retried until the `timeout` given to `open_replica`; use a trio cancel scope to
+    give up sooner. Once the local server has stopped, all methods raise `Stopped`.
     """
 
     def __init__(
         self, session: LocalClient, path: Path = (), *, patient: bool = False, caller: str = ""
     ) -> None:
         self.server: Server = session.server
-        """The server in this process: its leader, members and statistics."""
+        """The local server, which exposes the leader, members and statistics."""
         self._session = session
         self._path = path
         self._patient, self._caller = patient, caller
@@ -123,15 +123,16 @@ class Replica(Generic[S]):
         Raises:
             TypeError: the object has no such command, or an argument cannot be encoded; nothing was
                 written.
-            ValueError: the cluster does not use the version yet that added the command, an
-                argument or a value in it, or it is above `Config.command_bytes_max`; nothing was
+            ValueError: the command, an argument or a nested value needs a version that the cluster
+                does not use yet, or the command exceeds `Config.command_bytes_max`; nothing was
                 written.
-            CommandFailed: the method raised, on every server alike. The error is also an
-                instance of that exception's class.
-            AppliedWithoutResult: it was applied, but its result is too large or would change.
-            Unavailable: it timed out, and nothing was written.
-            Indeterminate: it timed out, and may have been applied, or may yet be.
-            Stopped: the server here has stopped; the text gives the outcome.
+            CommandFailed: the method raised an exception, as it did on every server. The error is
+                also an instance of that exception's class.
+            AppliedWithoutResult: the command was applied, but its result is too large or cannot be
+                serialized faithfully.
+            Unavailable: the call timed out; nothing was written.
+            Indeterminate: the call timed out; the command may have been applied, or may still be.
+            Stopped: the local server has stopped; the message states the command's outcome.
 
         """
         if not self._caller:
@@ -162,23 +163,24 @@ class Replica(Generic[S]):
         act: Callable[[Replica[S]], Awaitable[R]],
         undo: Callable[[Replica[S], R], Awaitable[object]],
     ) -> R:
-        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+        """Return the result of `act`, or pass it to `undo` if the caller has stopped waiting.
 
-        Use this for a command that takes something, as `wait_item` and `hold` do. Both functions
-        get a replica whose `do` has no timeout, and continue in the background after the caller was
-        cancelled or got `Indeterminate`. They fail only if this server stops, or is cut off until
-        its session expires. They always run in trio.
+        Use this for commands that acquire something, as `wait_item` and `hold` do. Both functions
+        receive a replica whose `do` has no timeout, and keep running in the background if the
+        caller is cancelled or gets `Indeterminate`. They fail only if this server stops or stays
+        partitioned until its session expires. They always run in trio.
         """
         return await self._claim(act, undo).wait()
 
     async def read(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Call `question` on the object after all earlier commands, and return its result.
+        """Perform a linearizable read: call `question` on the object and return its result.
 
-        The read is linearizable. `question` is a method that changes nothing, or any function of
-        the object. Its result is copied, so changes to it do not reach the object. Raises
-        `Unavailable` if there is no result in time, and `Stopped`.
+        The read reflects every command that completed before it began. `question` is a read-only
+        method, or any function that takes the object. The result is a copy, so modifying it does
+        not affect the object. Raises `Unavailable` on timeout, and `Stopped` if the server has
+        stopped.
         """
         if not self._in_thread:
             return await self._read(question, args, kwargs).result()
@@ -210,9 +212,9 @@ class Replica(Generic[S]):
     ) -> R:
         """Call `question` on the local object, which may be stale, and return its result.
 
-        It works without a majority. A restarted server shows at least what it had shown before, and
-        waits if it must first get that from the leader. Raises `StateDiffers` while the state is
-        known to be wrong, and `Stopped`.
+        This works without a quorum. A restarted server never returns an older state than it did
+        before, and waits if it has to fetch that state from the leader. Raises `StateDiffers` while
+        the state is known to be wrong, and `Stopped` if the server has stopped.
         """
         result: R = await self._session.queries.answer(self._query(question, args, kwargs))
         return result
@@ -220,10 +222,11 @@ class Replica(Generic[S]):
     async def look_with_age(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> tuple[R, float]:
-        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+        """Return the result of `look` and an upper bound on its staleness, in seconds.
 
-        The age stays below about a second while the server reaches a majority, and grows otherwise.
-        It is infinite if it is unknown, as after a restart without a majority.
+        The result reflects every write older than this age. The age stays below about a second
+        while the server can reach a quorum, and grows otherwise. It is infinite if unknown, as
+        after a restart without a quorum.
         """
         current_at = self._session.queries.current_at
         return await self.look(question, *args, **kwargs), current_time() - current_at
@@ -247,46 +250,48 @@ class Replica(Generic[S]):
     def watch(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> Watch[R]:
-        """Iterate over the results of `question` on the local object: now and after each change.
+        """Yield the result of `question` on the local object, now and whenever it changes.
 
             async for total in replica.watch(lambda counter: counter.total): ...
 
-        Of several changes in quick succession only the last may be seen; that one is never missed.
+        Rapid changes may be coalesced, but the latest result is always delivered.
 
-        The watch waits through any outage. While this server has no contact with a majority, its
-        `connected` is false: the last result may be out of date.
+        The watch survives outages. While this server cannot reach a quorum, the watch's `connected`
+        is false and its last result may be stale.
         """
         return Watch(self._session, self._query(question, args, kwargs))
 
     async def is_ready(self) -> bool:
-        """Return whether this server does its part; answer a readiness probe with this."""
+        """Return whether this server is a fully working member. Use it for readiness probes."""
         return await self.server.is_ready()
 
     def with_token(self, token: str) -> Replica[S]:
-        """Return a replica whose calls a `Guarded` class checks, as for a client with this token.
+        """Return a replica whose calls a `Guarded` class authorizes against this token.
 
-        Its queries must be public methods, and its calls may raise `Denied`. `server` is unchecked.
+        As with a client, queries must be public methods and calls may raise `Denied`. Access
+        through `server` is not checked.
         """
         caller = caller_of(token) if self._session.machine.is_guarded else ""
         return Replica(self._session, self._path, patient=self._patient, caller=caller)
 
     def attach(self, value: object) -> None:
-        """Give the checks and queries at this server a value that is not replicated, such as a log.
+        """Attach a non-replicated value, such as a log, for local access checks and queries.
 
-        They get it from `quorum.lowlevel.attachment()`, possibly in another thread. Commands never
-        see it.
+        They retrieve it with `quorum.lowlevel.attachment()`, possibly in another thread. Commands
+        never see it.
         """
         self._session.machine.attachment = value
 
     async def serve_client(self, stream: Stream) -> None:
-        """Serve a client that has used `open_stream` of `connect`, and close its stream at the end.
+        """Serve a client that connected with `connect(open_stream=...)`, then close its stream.
 
-        No secret or certificate is checked, so keep strangers out. Cancel it when the server stops.
+        No secret or certificate is checked, so you must authenticate the peer yourself. Cancel this
+        call when the server stops.
         """
         await self._session.clients.serve_stream(stream, is_trusted=True)
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
-        """Return the replicated object in one of the fields, which is used like the whole one.
+        """Return a replica of the object in one field, with the same interface as the whole.
 
         For example, `replica.part(lambda app: app.lock)` returns a lock.
         """
@@ -476,16 +481,16 @@ async def open_replica(
     check: int = 0,
     timeout: float | None = None,  # noqa: ASYNC109 - it limits each call, not this function
 ) -> AsyncIterator[Replica[S]]:
-    """Run a server with a replicated object for as long as the `async with` block.
+    """Run a server with a replicated object for the duration of the `async with` block.
 
     Args:
         id, storage, links, config, random, check: see `open_server`. Commands are always forwarded
             to the leader (`Config.forward`). `TcpLinks` also accept clients (`quorum.connect`).
-        state: a new object whose class marks its commands (see `quorum._objects.commands`). The
-            server restores its content from snapshot and log. Use the replica instead of this
-            object from now on.
-        timeout: seconds after which a call without success fails; None: 30 election
-            timeouts; `math.inf`: never.
+        state: a fresh instance of a class with `@command` methods (see `quorum._objects.commands`).
+            The server restores its contents from the snapshot and log. From then on, access it only
+            through the replica.
+        timeout: how long each call may take, in seconds. None means 30 election timeouts, and
+            `math.inf` means no limit.
 
     """
     timeout = TIMEOUTS_MAX * config.election_timeout if timeout is None else timeout

@@ -41,43 +41,50 @@ async def serve(
     timeout: float | None = None,  # noqa: ASYNC109 - it limits each call, not this function
     exit_on_failure: bool = False,
 ) -> AsyncIterator[Replica[S]]:
-    """Run one server of a replicated object for as long as the `async with` block.
+    """Run one server of a replicated object for the duration of the `async with` block.
 
-    For development, `serve(Counter(), directory="data")` is enough: that server is a cluster by
-    itself, is called `n1`, and can grow later. Outside loopback, a cluster is founded only through
-    `members`, or after `quorum.init`. Only one process can run a server; the others `connect`.
+    For development, `serve(Counter(), directory="data")` is enough: it starts a server named `n1`
+    as a single-server cluster that can grow later. On non-loopback addresses, a cluster bootstraps
+    only with `members` or after `quorum.init`. Each server runs in one process only; other
+    processes use `connect`.
 
-    A setting that is no argument comes from its variable (`QUORUM_NAME`, `QUORUM_DIRECTORY`,
-    `QUORUM_MEMBERS`, `QUORUM_RAFT_HEARTBEAT`, `QUORUM_SECRET` and so on), or else from `file`.
+    Settings not passed as arguments come from environment variables (`QUORUM_NAME`,
+    `QUORUM_DIRECTORY`, `QUORUM_MEMBERS`, `QUORUM_RAFT_HEARTBEAT`, `QUORUM_SECRET` and so on), or
+    else from `file`.
 
-    The block begins at once, and calls wait for a leader. The cluster is founded only when all
-    `members` have answered and none of them knows an earlier one, so servers that have lost their
-    directories wait for the others. From then on a majority is enough. At the end of the block,
-    also if it is cancelled, a leader passes its leadership on, and the server saves its state.
+    The block is entered immediately, and calls wait for a leader. The cluster bootstraps only once
+    all `members` have responded and none knows of an existing cluster, so servers that have lost
+    their directories wait for the others. After that, a majority is enough. When the block exits,
+    even through cancellation, the server hands over leadership if it is the leader, and saves its
+    state.
 
     Args:
-        state: a new object whose class marks its commands; see `open_replica`.
-        name: this server's name; by default the stored one, or the member at `listen`.
-        directory: this server's own directory, which is created if necessary.
-        members: the first members, as `"ann=10.0.0.1:7000,bob=..."` or as a mapping. All servers
-            get the same ones. A server that is not listed waits until it is added.
-        listen: `host:port` for servers and for `quorum.connect`; by default as in `members`. If
-            that gives a host name other than `localhost`: all addresses, at the same port.
-        join: `host:port` of one or more servers. With an empty directory, this server adds itself
-            to their cluster. All servers can have the same. The default name is the first `listen`.
-        secret, secret_file: the output of `quorum secret`, or a file with it. Only its holders can
-            connect, and each can do everything. Each start outside loopback needs it, or `tls`.
-        insecure: run without either, although any program that reaches the port can change data.
-        cluster: the cluster's name; by default that of the class, in lower case.
+        state: a fresh instance of a class with `@command` methods; see `open_replica`.
+        name: this server's name. Defaults to the stored name, or the member at `listen`.
+        directory: this server's data directory, which is created if necessary.
+        members: the initial members, as `"ann=10.0.0.1:7000,bob=..."` or as a mapping. Use the same
+            value on all servers. A server that is not listed waits to be added.
+        listen: the `host:port` for peers and `quorum.connect`. Defaults to this server's entry in
+            `members` or, if that is a host name other than `localhost`, to its port on all
+            interfaces.
+        join: the `host:port` of one or more servers. If its directory is empty, this server adds
+            itself to their cluster. All servers can use the same value. `name` then defaults to the
+            initial `listen` address.
+        secret, secret_file: the output of `quorum secret`, or a file containing it. Only holders of
+            the secret can connect, and they all have full access. A secret or `tls` is required at
+            every start on a non-loopback address.
+        insecure: run without a secret or TLS. Anyone who can reach the port can then modify data.
+        cluster: the cluster name. Defaults to the class name in lower case.
         raft: timeouts and limits.
-        tls: certificate files instead of a secret, which give each server and client its own name.
+        tls: certificate files to use instead of a secret, giving each server and client its own
+            identity.
         file: a TOML file with these settings; `members`, `raft` and `tls` are tables.
-        timeout: seconds after which a call without success fails; see `open_replica`.
-        exit_on_failure: end this process at once with the status 1 if the server fails, as with
-            its disk. Set it in a `lifespan`, whose errors do not end a web server.
+        timeout: how long each call may take, in seconds; see `open_replica`.
+        exit_on_failure: exit the process immediately with status 1 if the server fails, for example
+            on a disk error. Set this in a `lifespan`, where errors do not stop the web server.
 
     Raises:
-        ConfigError: a setting is missing or invalid, or `join` leads to another cluster.
+        ConfigError: a setting is missing or invalid, or `join` points to a different cluster.
         OSError: the port is in use.
         QuorumError: the directory cannot be used, or the server failed and cancelled the block.
 

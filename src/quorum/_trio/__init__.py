@@ -5,8 +5,8 @@
                                      |-> applier          (the state machine)
                                      |-> the link         (`quorum.net`)
 
-`loop` takes the events that have happened, steps the core, and carries out its effects. `inbox`
-collects the events, and `quorum.pending` the requests.
+`loop` takes the pending events, steps the core, and carries out its effects. `inbox` collects the
+events, and `quorum.pending` the requests.
 
-The driver makes one attempt for each request. `quorum._calls` repeats requests that have failed.
+The driver attempts each request once. Retries are handled by `quorum._calls`.
 """

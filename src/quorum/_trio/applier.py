@@ -5,9 +5,9 @@ are woken together. Longer runs, snapshots and restores go through a task that l
 between slices, so that heartbeats are not late. Effects are always performed in order. A *run* is a
 sequence of consecutive entries, and a *slice* is the part of a run that is applied without a pause.
 
-Some state machines have a thread of their own. If a caller on this server is waiting, the loop
-gives that thread a short run and blocks briefly for the results; if they take longer, the task
-takes over the wait. If no caller is waiting, several runs are collected and passed on together.
+Some state machines have a dedicated thread. If a caller on this server is waiting, the loop gives
+that thread a short run and blocks briefly for the results; if they take longer, the task takes over
+the wait. If no caller is waiting, several runs are collected and passed on together.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The steps of a server when its `async with` block ends, also by an error or a cancellation.
+"""Graceful shutdown when a server's `async with` block exits, even on error or cancellation.
 
-First a leader transfers its leadership, so that the others need not wait for an election. Then,
-when its port is closed, the server saves a snapshot and deletes the log before it. So the next
-start runs no old command again, and the user may edit the code of the commands meanwhile.
+A leader first transfers leadership, so that the others need not wait for an election. Once its port
+is closed, the server saves a snapshot and deletes the log before it. The next start therefore
+replays no commands, and the user is free to edit their code in the meantime.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Counters of a server's driver, for monitoring. They start at 0 and never decrease."""
+"""The driver's monitoring counters. They start at 0 and never decrease."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The driver's part when a server is outvoted or tied (see `quorum._core.extensions.comparison`).
+"""Driver support for an outvoted or tied server (see `quorum._core.extensions.comparison`).
 
-It records the finding for the next start, saves the state before the leader's replaces it, and
-notices when an operator chooses this state.
+It persists the finding across restarts, backs up the local state before the leader's replaces it,
+and detects when an operator accepts the local state.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Takes the digests of the state machine that `quorum._core.extensions.comparison` compares.
+"""Computes the state digests that `quorum._core.extensions.comparison` compares.
 
-A digest is a hash of the state after one entry. Servers can compare only digests of the same entry,
-and must choose that entry without asking each other. So a busy server takes a digest after the
-first entry of each period of cluster time. Each server chooses a period that is long compared with
-the time of its digests. Periods are powers of two of seconds, so servers with periods of 2 s and 8
-s still meet every 8 s. A quiet server takes a digest at its last entry, which is the same on all
-servers. And the leader can order one with an entry, for a server that has just started.
+A digest is a hash of the state after a given entry. Servers can compare only digests of the same
+entry, and must choose that entry without coordination. A busy server therefore takes a digest after
+the first entry in each period of cluster time, choosing a period that is long compared with the
+time a digest takes. Periods are powers of two, in seconds, so servers with periods of 2 s and 8 s
+still coincide every 8 s.
+
+An idle server takes a digest at its last entry, which is the same on all servers. The leader can
+also trigger a digest with a log entry, for a server that has just started.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""The steps of a server when its log has filled the disk. It never stops for that.
+"""How a server keeps running when its log fills the disk.
 
-1. It takes a snapshot in the space of the storage's reserve, and deletes its log. Writes wait.
-2. If that makes no room, the waiting write gets that space. The server then refuses commands
-   and goes on serving reads, until a snapshot succeeds.
-3. A write that still does not fit waits, so that the disk counts as stalled until there is room.
+1. It uses the storage's reserved space to take a snapshot, then deletes its log. Writes wait.
+2. If this frees no space, the pending write uses the reserve. The server then rejects commands but
+   keeps serving reads, until a snapshot succeeds.
+3. A write that still does not fit waits, and the disk counts as stalled until space is freed.
 
-A floor of free space could not replace the reserve, because other programs would not respect it.
+A free-space threshold could not replace the reserve, because other programs would not respect it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The futures of `quorum.pending._futures`, for trio's tasks to wait for."""
+"""Makes the futures of `quorum.pending._futures` awaitable from trio tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The queue of events for the core. Many tasks add events, and the loop takes all of them at once.
+"""The core's event queue. Many tasks add events, and the loop drains them all at once.
 
 This batches events automatically: all events that arrive while the loop is busy, or while it
 yields, go into the same batch. The queue needs no limit of its own, because each reader adds one

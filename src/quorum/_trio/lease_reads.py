@@ -1,8 +1,8 @@
-"""Reads under this server's lease that need no step of the core (see `quorum._core.lease`).
+"""Lease reads that bypass the core (see `quorum._core.lease`).
 
-The core says until when its lease lasts, and at which index the state machine can be read at once.
-That answer stays valid until the core's next step, so it is cached here. A caller that reads in a
-loop and never suspends would keep all other tasks from running, so there is a budget for such
+The core reports when its lease expires, and at which index the state machine can be read
+immediately. That answer stays valid until the core's next step, so it is cached here. A caller that
+reads in a loop and never suspends would starve all other tasks, so there is a budget for such
 reads. When the budget is spent, reads go through the core, which suspends their callers.
 """
 

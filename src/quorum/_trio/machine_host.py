@@ -1,13 +1,14 @@
 """Decides where a state machine runs, and where it keeps its state.
 
 An ordinary machine runs in the event loop, and its snapshots are in the storage. A machine that
-sets `in_thread` has a thread of its own, which runs all calls to it in order.
+sets `in_thread` has a dedicated thread, which runs all calls to it in order.
 
-A machine that is `OnDisk` has a thread too, and keeps its state in a folder of the data directory.
-In place of a snapshot the storage gets a *checkpoint*: a few bytes which say that the machine's own
-files durably contain the state up to this entry. Two rules make each crash safe:
+A machine that is `OnDisk` has a thread too, and keeps its state in a subdirectory of the data
+directory. In place of a snapshot the storage gets a *checkpoint*: a few bytes recording that the
+machine's own files durably contain the state up to this entry. Two rules make this crash-safe:
 
-1. The machine is synced before a checkpoint is saved, so the log has all entries that it may lose.
+1. The machine is synced before a checkpoint is saved, so the log retains every entry that the
+   machine could lose.
 2. The machine gets entries and snapshots only when they are durable in the storage, so it is never
    ahead of the log.
 """

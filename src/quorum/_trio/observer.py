@@ -1,7 +1,7 @@
 """Lets `quorum.testing.simulate` see what a server does with its state machine.
 
-A server with an observer does nothing that depends on real time, so that a seed determines its
-run: its machine gets no thread, and the observer replaces the comparison of digests.
+A server with an observer does nothing that depends on real time, so its run is deterministic for a
+given seed: its machine gets no thread, and the observer replaces digest comparison.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 Commands change such a state in place (see `is_large`), so it cannot be read while they run. A
 forked child process has its own copy of the state, so commands can continue in the parent. Where
-forking is switched off or unsafe, a thread reads the machine's `quick_copy`. If there is none, it
-reads the original, and no command is applied until the thread is done.
+forking is disabled or unsafe, a thread reads the machine's `quick_copy`. If there is none, it reads
+the original, and no command is applied until the thread is done.
 """
 
 from __future__ import annotations

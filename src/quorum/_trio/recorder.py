@@ -1,9 +1,10 @@
 """Records what a server has applied, so that `replay_check` can verify the replay after a crash.
 
-The record is written before any caller gets a result. It has a checksum of the results, but that
-alone proves little, because many commands return None. So the record also has a digest of the
-state. While the state is small and writes are few, that digest is taken before each answer.
-Otherwise the record gets the digests that the `DigestTaker` takes about a second after a write.
+The record is written before any caller gets a result. It contains a checksum of the results, but
+that alone proves little, because many commands return None. It therefore also contains a state
+digest. While the state is small and writes are infrequent, that digest is taken before each
+response. Otherwise the record uses the digests that the `DigestTaker` takes about a second after a
+write.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Turns the data of one server into a new cluster, in two steps (see `extensions.lineage`).
 
 1. `quorum recover` or `quorum backup` appends a configuration with the new cluster ID to the log.
-2. At its next start the server applies the whole log, tells the state machine, and replaces the log
-   by a snapshot at the new cluster's first index. The tools cannot do that without the state
-   machine. Nothing is served meanwhile, and after a crash this step begins again.
+2. At its next start the server applies the whole log, notifies the state machine, and replaces the
+   log with a snapshot at the new cluster's first index. The tools cannot do that without the state
+   machine. Nothing is served meanwhile, and after a crash this step starts over.
 """
 
 from __future__ import annotations

@@ -1,23 +1,23 @@
-"""Brings a restarted server back to the state that it had, and checks that it is the same state.
+"""Restores a restarted server's state and verifies that the replay reproduced it.
 
 The state is a snapshot plus the commands after it. After a crash those commands run again. If their
-code was edited meanwhile, they may now have another effect than the one that their callers were
-told of. So the server compares its replay with the `AppliedRecord` before it does anything else. It
-does not trust the replay if
+code was edited in the meantime, their effects may differ from what their callers were told. The
+server therefore compares its replay with the `AppliedRecord` before it does anything else. It does
+not trust the replay if any of the following holds:
 
-1. the state differs from the recorded digest,
-2. the commands after that digest give other results,
-3. the code was edited, and the log calls it after that digest. This includes those that this
-   server has never applied, because another server may have acknowledged them. Or
-4. the log has a call that this release lacks, as after a rollback.
+1. The state differs from the recorded digest.
+2. The commands after that digest return different results.
+3. The code was edited, and the log calls it after that digest. This includes commands that this
+   server never applied, because another server may have acknowledged them.
+4. The log contains a call that this release lacks, as after a rollback.
 
-An outvoted server needs no check, because it answers nothing before a comparison.
+An outvoted server needs no check, because it serves nothing until its state has been compared.
 
-Any other one takes the state from the leader (`quorum._core.extensions.repair`), and cannot lead
-until then. A majority has each acknowledged command in its log. So if all servers were killed and
-edited together, either one whose replay is right becomes the leader, or there is no leader. In
-that case they stop, and leave their files as they are, until the old code runs or an operator
-accepts the replay (`quorum.storage._acceptance`).
+Any other server that distrusts its replay fetches the state from the leader
+(`quorum._core.extensions.repair`) and cannot lead until then. Every acknowledged command is in a
+majority of the logs, so if all servers were killed and edited together, either a server with a
+correct replay becomes leader or none does. Without a leader, the servers stop and leave their files
+untouched until the old code runs or an operator accepts the replay (`quorum.storage._acceptance`).
 """
 
 from __future__ import annotations

@@ -54,11 +54,11 @@ _OTHER_CHANGE = Refusal.CHANGE_PENDING.value, Refusal.CONFLICT.value
 
 
 class Server:
-    """A running server. Made by `open_server`; every method may be called from any task.
+    """A running Raft server, created by `open_server`. Any task may call its methods.
 
-    Every request ends with its result, or with one of the errors in `quorum.errors`. To limit the
-    time, use the `timeout` of `open_server`, or trio's cancel scopes. A request that is cancelled
-    leaves nothing behind, but may still take effect.
+    Every request either returns its result or raises an error from `quorum.errors`. To bound the
+    wait, use the `timeout` of `open_server` or a trio cancel scope. A cancelled request leaks no
+    resources, but may still take effect.
     """
 
     def __init__(self, loop: Loop) -> None:
@@ -66,9 +66,9 @@ class Server:
         self._pending = loop.pending
         self._meters = {"do": CallMeter(), "read": CallMeter()}
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
-        """Changes the result of `statistics`, and so readiness and metrics. It must not wait.
+        """A hook that adjusts `statistics`, and thus readiness and metrics. It must not block.
 
-        Set it if your program manages the members itself, and knows more about them than Raft.
+        Set it if your program manages membership itself and knows more about it than Raft does.
         """
 
     # Requests.
@@ -76,8 +76,8 @@ class Server:
     async def propose(self, command: bytes) -> Any:
         """Replicate a command, and return its result from the local state machine.
 
-        Raise `NotLeader`, `Overloaded`, `Superseded`, `Indeterminate`, `CommandFailed`,
-        `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
+        May raise `NotLeader`, `Overloaded`, `Superseded`, `Indeterminate`, `CommandFailed`,
+        `AppliedWithoutResult` or `Stopped`. Raises `ValueError` if the command exceeds
         `Config.command_bytes_max`.
         """
         result = await self._pending.propose(command).wait()
@@ -128,21 +128,22 @@ class Server:
         return index
 
     def publish_lease(self, publish: Callable[[float], None]) -> None:
-        """Tell readers outside the event loop until when they need no `read_barrier(lease=True)`.
+        """Tell readers outside the event loop how long they may skip `read_barrier(lease=True)`.
 
-        `publish` gets a time on trio's clock, or minus infinity, which replaces the one before. It
-        is called after each step of the core, before that step's messages are sent, and when the
-        server stops. It must not block. A reader checks the time first, and then reads the machine.
-        If the published time can outlive this process, clear it before the server starts again.
+        `publish` receives a deadline on trio's clock, or minus infinity, which supersedes the
+        previous one. It is called after each step of the core, before that step's messages are
+        sent, and when the server stops. It must not block. A reader checks the deadline first, then
+        reads the state machine. If the published deadline can outlive this process, clear it before
+        the server starts again.
         """
         self._loop.lease_reads.publish = publish
 
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function between two runs of commands, and return its result.
 
-        So the function sees a consistent state. If the machine is `in_thread`, the function runs
-        outside the event loop, and may be slow; otherwise it must not wait. After `read_barrier`
-        the read is linearizable.
+        The function sees a consistent state. If the state machine is `in_thread`, the function runs
+        outside the event loop and may be slow; otherwise it must not block. Call `read_barrier`
+        first to make the read linearizable.
         """
         if not self._loop.applier.has_state:
             await self.wait_applied(1)
@@ -346,7 +347,7 @@ class Server:
 
     @property
     def is_leader(self) -> bool:
-        """True if this server leads, as far as it knows; only `read_barrier` makes sure."""
+        """Whether this server believes it is the leader. Only `read_barrier` confirms it."""
         return self._loop.announced.role is Role.LEADER
 
     @property
@@ -361,7 +362,7 @@ class Server:
 
     @property
     def applied_index(self) -> Index:
-        """Index of the last entry that the state machine here has applied."""
+        """Index of the last entry applied to the local state machine."""
         return self._loop.applier.index
 
     def statistics(self) -> Statistics:
@@ -515,7 +516,7 @@ def refuse_if_outvoted(server: Server) -> None:
 
 
 def simulate_crash(server: Server) -> None:
-    """For tests: let the end of the server's block save nothing, as if its process were killed."""
+    """For tests: make the server save nothing when its block exits, as if it had been killed."""
     if recorder := server._loop.recorder:  # noqa: SLF001 - not a part of the public interface
         recorder.is_recording = False
 

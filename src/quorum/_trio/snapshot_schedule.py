@@ -1,4 +1,4 @@
-"""Asks for a snapshot when replaying the log after a restart would take too long.
+"""Requests a snapshot when replaying the log after a restart would take too long.
 
 The core limits only the size of the log, because it cannot measure how long commands take. This
 module measures that with trio's clock. In a simulation that clock stands still during computations,

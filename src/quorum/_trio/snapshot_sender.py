@@ -1,4 +1,4 @@
-"""Sends a leader's snapshot to followers, and replaces it if it is damaged."""
+"""Sends a leader's snapshot to followers, and replaces it if it is corrupt."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """Takes snapshots of the state machine and saves them, while commands are applied.
 
 `StateMachine.snapshot` is called between two runs of commands, and the event loop is blocked
-meanwhile. A machine that returns chunks makes them in a thread of the storage, and a large state
-is read by the `Offloader`. A snapshot that cannot be taken or saved stops nothing: the log keeps
-everything since the last one, the error is logged, and the server tries again after a pause.
+meanwhile. A machine that returns chunks produces them in a storage thread, and a large state is
+read by the `Offloader`. A snapshot that cannot be taken or saved is not fatal: the log keeps
+everything since the last one, the error is logged, and the server retries after a delay.
 
 For a machine on disk a checkpoint is saved instead (see `quorum._trio.machine_host`).
 """

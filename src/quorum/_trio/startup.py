@@ -184,18 +184,18 @@ async def open_server(
     check: int = 0,
     timeout: float = inf,  # noqa: ASYNC109 - it limits each request, not this function
 ) -> AsyncIterator[Server]:
-    """Run a server for as long as the `async with` block; leaving it stops the server.
+    """Run a Raft server for the duration of the `async with` block.
 
-    `machine` must be in its initial state: snapshot and log bring it up to date, or, if it is
-    `OnDisk`, its own files and the rest of the log. The storage is
-    closed at the end. When the storage, the machine or the link fails, the block is cancelled and
-    the error raised. `random` must differ between servers, and between starts of one; by
-    default it does. After `timeout` seconds a read raises `Unavailable`, and a command or a change
-    `Indeterminate`.
+    `machine` must be in its initial state. The server brings it up to date from the snapshot and
+    log or, if it is `OnDisk`, from its own files and the rest of the log. The storage is closed on
+    exit. If the storage, state machine or link fails, the block is cancelled and raises the error.
 
-    The servers compare the states of a machine with a `state_digest` from time to time. In tests,
-    `check=1` takes a digest after every entry, so that a difference is reported with its exact
-    entry. A higher number takes one at each multiple. These digests block the event loop.
+    `random` must differ between servers and between restarts, as the default does. After `timeout`
+    seconds, reads raise `Unavailable`, and commands and changes raise `Indeterminate`.
+
+    If the state machine implements `state_digest`, the servers periodically compare their states.
+    In tests, `check=1` takes a digest after every entry, which pinpoints where they diverge;
+    `check=n` takes one every n entries. These digests block the event loop.
     """
     require_trio("quorum")
     loop: Loop | None = None

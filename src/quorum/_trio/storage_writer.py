@@ -1,8 +1,8 @@
 """Passes the core's writes to the storage, and reports `Persisted` when they are durable.
 
-While one write is under way the next ones are collected, and become one write together (group
-commit). A write that the storage can finish at once is done within the turn of the loop, so a
-single proposal costs no task switch.
+Writes that arrive while another is in progress are merged into one (group commit). A write that the
+storage can finish immediately runs within the loop's turn, so a single proposal costs no task
+switch.
 """
 
 from __future__ import annotations

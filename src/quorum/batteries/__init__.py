@@ -4,9 +4,9 @@
         await prices.do(Dict.put, "pear", 5)
         await prices.read(Dict.get, "pear")
 
-To share one log, make them fields of one class, and select one with `replica.part(lambda app:
-app.prices)`. Every command is applied exactly once. The annotation gives the types of keys and
-values, as in `Dict[str, Job]`.
+To share one log, make them fields of one class and select one with
+`replica.part(lambda app: app.prices)`. Every command is applied exactly once. Type parameters
+declare the key and value types, as in `Dict[str, Job]`.
 """
 
 from quorumkit._lazy import lazy_names

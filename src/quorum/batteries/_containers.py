@@ -61,7 +61,7 @@ class Dict(Generic[K, V]):
 
     @command
     def replace(self, key: K, old: V | None, new: V) -> bool:
-        """Compare and set: store the value if the key has `old` (None: absent); True if stored."""
+        """Compare and set: store `new` if the key holds `old` (None: absent); True if stored."""
         if self.items.get(key) != old:
             return False
         note_change(self, key)
@@ -70,7 +70,7 @@ class Dict(Generic[K, V]):
 
     @command
     def pop(self, key: K) -> V | None:
-        """Remove a key; return its value, or None if it was not there."""
+        """Remove a key and return its value, or None if it was absent."""
         note_change(self, key)
         return self.items.pop(key, None)
 
@@ -106,7 +106,7 @@ class Set(Generic[V]):
     """A replicated set."""
 
     items: dict[V, None] = field(factory=dict)
-    """A dict, since the order of a set differs from server to server."""
+    """The items, stored as dict keys because set order differs between servers."""
 
     @command
     def add(self, item: V) -> bool:
@@ -118,14 +118,14 @@ class Set(Generic[V]):
 
     @command
     def discard(self, item: V) -> bool:
-        """Remove an item; return whether it was there."""
+        """Remove an item; return whether it was present."""
         note_change(self, item)
         was_there = item in self.items
         self.items.pop(item, None)
         return was_there
 
     def to_list(self) -> list[V]:
-        """Return all items, in the order in which they were added."""
+        """Return all items in insertion order."""
         return list(self.items)
 
     @tracked
@@ -148,7 +148,7 @@ class Queue(Generic[V]):
 
     @command
     def put(self, item: V) -> int:
-        """Add an item at the end, and return the new length. Raise ValueError above 8 MiB."""
+        """Append an item and return the new length. Raise ValueError if it exceeds 8 MiB."""
         if not fits_into_result(item):
             raise ValueError(
                 "the item takes more than 8 MiB, so `take` could not return it: store its data "
@@ -159,10 +159,10 @@ class Queue(Generic[V]):
 
     @command
     def take(self, count: int = 1) -> list[V]:
-        """Remove and return at most `count` items from the front, and about 4 MiB at most.
+        """Remove and return up to `count` items from the front, limited to about 4 MiB.
 
-        That counts the encoded items with their defaults, also inside a command of your own that
-        returns their list.
+        The limit applies to the encoded items, including default values. It also holds when your
+        own command calls this one and returns the list.
         """
         taken: list[V] = []
         size = 0
@@ -180,7 +180,7 @@ class Queue(Generic[V]):
         return len(self.items)
 
     def to_list(self) -> list[V]:
-        """Return all items from the front to the end, without taking them."""
+        """Return all items, front first, without removing them."""
         return list(self.items)
 
     def __len__(self) -> int:
@@ -197,9 +197,9 @@ def wait_item(
 @overload
 def wait_item(queue: Facade[ThreadCallers, TrioQueue[V]]) -> V: ...
 def wait_item(queue: Any) -> Any:
-    """Take the first item of a queue; wait until there is one. Await it in trio and asyncio.
+    """Take the first item from a queue, waiting until there is one. Await it in trio and asyncio.
 
-    A call that is cancelled, or times out, takes nothing: an item that was on its way returns to
+    A call that is cancelled or times out consumes nothing: an item already in flight is put back at
     the front (see `Replica.do_or_undo`).
     """
     return _wait_item_in_thread(queue) if is_blocking(queue) else _wait_item(queue)

@@ -1,12 +1,12 @@
-"""Leader election: a job that runs in one process at a time, which is the holder of a lock.
+"""Leader election: runs a job in whichever single process holds a lock.
 
 async with leading(lock, job): ...   # in the background, for as long as the block
 await lead(lock, job)                # in this task, until the job has ended
 
-The holder need not be Raft's leader, so the job goes on through Raft's elections.
+The holder need not be the Raft leader, so the job keeps running across Raft elections.
 
-Trio and asyncio run the job in their own loop, and cancel it. For `quorum.blocking` the job is a
-plain function, which calls `token.check()` before each step.
+With trio and asyncio, the job runs in the caller's event loop and can be cancelled. With
+`quorum.blocking`, it is a plain function that should call `token.check()` before each step.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ def lead(
     """Run `job(token)` while holding the lock, so that only one caller runs it at a time.
 
     The job is cancelled when the lease is lost, and restarted when the lock is acquired again. If
-    it returns or raises, this function does the same, and another caller takes over. An error is
-    also logged, because nothing may await this call. See `hold` for the arguments.
+    the job returns or raises, so does this function, and another caller takes over. Errors are also
+    logged, in case nothing awaits this call. See `hold` for the arguments.
     """
     turn: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
     if not is_blocking(lock):
@@ -118,15 +118,16 @@ def leading(
 def leading(
     lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
 ) -> Any:
-    """Take part in the election in the background, and run `job(token)` whenever elected.
+    """Campaign for the lock in the background, and run `job(token)` whenever elected.
 
-    The block begins at once. At its end the job is cancelled and awaited, and the lock is released.
-    With asyncio and threads, `open()` and `close()` can take the place of the block. A job
-    that calls `close()` is cancelled in that call under asyncio; a thread gets a `RuntimeError`.
+    The block is entered immediately. On exit, the job is cancelled and awaited, and the lock is
+    released. With asyncio and threads, you can use `open()` and `close()` instead of a block. If
+    the job itself calls `close()`, it is cancelled in that call under asyncio, and gets a
+    `RuntimeError` in a thread.
 
-    A job that raises is logged with its traceback. Another process takes over, and this one takes
-    part again after five seconds. A job that returns keeps the lock, so it runs once for each
-    holder. See `hold` for the arguments.
+    If the job raises, the traceback is logged and another process takes over; this process rejoins
+    the election after five seconds. If the job returns, the process keeps the lock, so the job runs
+    once per holder. See `hold` for the arguments.
     """
     check_lease(lease)
     if is_blocking(lock):

@@ -1,11 +1,11 @@
-"""Keys with a value and a time to live, like keys with leases in etcd.
+"""A key-value store with a time to live (TTL) per key, like leased keys in etcd.
 
     version = await leases.do(Leases.put, "leader", "ann", ttl=30.0, version=0)
     await leases.do(Leases.renew, "leader", 30.0, version)
     async for change in Changes(leases, "leader"): ...
 
-A TTL counts in cluster time, which stands still while there is no leader. So a key may expire late,
-but never before `ttl` seconds have passed since its owner sent the command.
+TTLs are measured in cluster time, which pauses while there is no leader. A key may therefore expire
+late, but never sooner than `ttl` seconds after its owner sent the command.
 """
 
 from __future__ import annotations
@@ -34,50 +34,51 @@ HISTORY_BYTES_MAX: Final = 16 << 20
 
 
 class ChangesLost(QuorumError):
-    """A watcher cannot get all changes. Read the keys again, and watch from that revision."""
+    """A watcher has missed changes. Read the keys again and resume from that revision."""
 
 
 @frozen
 class Lease(Generic[V]):
-    """The record that is stored under a key."""
+    """The record stored under a key."""
 
     value: V
     version: int
-    """The revision of the `put` that stored it. It only grows, so it is a fencing token."""
+    """The revision of the key's last `put`. It only increases, so it works as a fencing token."""
     expires: float | None = None
-    """Cluster time in seconds; None: never."""
+    """The expiry time, in seconds of cluster time; None if the key never expires."""
 
 
 @frozen
 class Change(Generic[V]):
-    """One change of a key. A renewal is not a change."""
+    """A change to a key. Renewals do not count as changes."""
 
     revision: int
     kind: Literal["put", "deleted", "expired"]
     key: str
     value: V
-    """The new value, or the last one of a key that is gone."""
+    """The new value, or the last value if the key was deleted or has expired."""
 
 
 @define(slots=False)
 class Leases(Expiring, Generic[V]):
-    """A map from text keys to values that may expire.
+    """A map from string keys to values that may expire.
 
     Commands with a `version` are compare-and-set: they change a key only if it has this version.
     Version 0 means that the key does not exist.
 
-    A field of a value that has its default does not count towards the 16 MiB of the history, so
-    that a change has one size in all releases. The exception is a new field whose factory makes
-    over 256 bytes (each item counts 16 more): it counts in the newer release only, so the servers
-    differ. That also holds for the items of a `Queue`. `check_upgrade` finds it with a `put`.
+    The change history is limited to 16 MiB. Fields that hold their default value do not count
+    towards the limit, so a change has the same size in every release. The exception is a newly
+    added field whose factory produces more than 256 bytes (counting 16 extra per item): only the
+    newer release counts it, so the servers diverge. The same applies to `Queue` items.
+    `check_upgrade` detects this if its calls include a `put`.
     """
 
     keys: dict[str, Lease[V]] = field(factory=dict)
     revision: int = 0
-    """Counts changes, and leaps when the cluster is recovered."""
+    """Incremented by each change; jumps ahead when the cluster is recovered."""
     history: list[Change[V]] = field(factory=list)
     deadlines: list[tuple[float, str]] = field(factory=list)
-    """The keys that expire, sorted by time."""
+    """The keys with a TTL, sorted by expiry time."""
     history_bytes: int = 0
 
     def __attrs_post_init__(self) -> None:
@@ -92,7 +93,7 @@ class Leases(Expiring, Generic[V]):
         version: int | None = None,
         at: Moment = NOW,
     ) -> int:
-        """Store a value for `ttl` seconds, or for ever. Return its version; 0 after a mismatch."""
+        """Store a value for `ttl` seconds, or forever. Return its version, or 0 on a mismatch."""
         expires = None if ttl is None else _deadline(ttl, at)
         if not self._matches(key, version, at):
             return 0
@@ -102,7 +103,7 @@ class Leases(Expiring, Generic[V]):
 
     @command
     def renew(self, key: str, ttl: float, version: int | None = None, at: Moment = NOW) -> bool:
-        """Let a key expire in `ttl` seconds. Return False if it is gone, or after a mismatch."""
+        """Reset a key's TTL to `ttl` seconds. Return False if it is absent or `version` differs."""
         expires = _deadline(ttl, at)
         if not self._matches(key, version, at) or key not in self.keys:
             return False
@@ -111,7 +112,7 @@ class Leases(Expiring, Generic[V]):
 
     @command
     def delete(self, key: str, version: int | None = None, at: Moment = NOW) -> bool:
-        """Delete a key. Return False if it is gone, or after a mismatch."""
+        """Delete a key. Return False if it is absent or `version` differs."""
         if not self._matches(key, version, at) or key not in self.keys:
             return False
         self._record("deleted", key, self._pop(key).value)
@@ -119,27 +120,27 @@ class Leases(Expiring, Generic[V]):
 
     @command
     def delete_prefix(self, prefix: str, at: Moment = NOW) -> int:
-        """Delete all keys that begin with `prefix`, and return their number."""
+        """Delete all keys that start with `prefix`, and return how many were deleted."""
         return sum(self.delete(key, at=at) for key in self.items(prefix))
 
     @tracked
     def get(self, key: str) -> Lease[V] | None:
-        """Return what is stored under a key."""
+        """Return the record stored under a key, or None."""
         note_read(self, key)
         return self.keys.get(key)
 
     def items(self, prefix: str = "") -> dict[str, Lease[V]]:
-        """Return the keys that begin with `prefix`, sorted. This looks at all keys."""
+        """Return the records whose keys start with `prefix`, sorted by key. Scans all keys."""
         return {key: self.keys[key] for key in sorted(k for k in self.keys if k.startswith(prefix))}
 
     def listing(self, prefix: str = "") -> tuple[int, dict[str, Lease[V]]]:
-        """Return the revision together with `items`, so that `Changes` can continue from there."""
+        """Return the revision together with `items`, so that `Changes` can resume from there."""
         return self.revision, self.items(prefix)
 
     def changes(
         self, prefix: str, after: int | None, limit: int = HISTORY_MAX
     ) -> tuple[int, list[Change[V]] | None]:
-        """Return the revision to continue from, and the changes after a revision; None if lost.
+        """Return the revision to resume from, and the changes since `after` (None if lost).
 
         This is the query that `Changes` watches. It returns at most `limit` changes. If only keys
         with other prefixes change, the result changes just often enough to keep the watcher within
@@ -210,19 +211,20 @@ def _deadline(ttl: float, at: Moment) -> float:
 
 
 class Changes:
-    """Iterates over every change of the keys with a prefix, in order, including expirations.
+    """Iterates over every change to the keys under a prefix, in order, including expirations.
 
     Use `async for` with trio and asyncio, and `for` with `quorum.blocking`.
 
     Args:
         leases: a replica or a client of `Leases`.
-        prefix: the beginning of the keys.
-        after: a revision, for example from `Leases.listing`; None: when the iteration begins.
+        prefix: the key prefix to watch.
+        after: the revision to start after, for example from `Leases.listing`. None means the
+            revision at which iteration begins.
 
     Raises:
         ChangesLost: the watcher is more than `HISTORY_MAX` changes or `HISTORY_BYTES_MAX` behind,
-            the cluster was recovered, or it has not reached the revision `after`, which must
-            therefore be from another cluster.
+            the cluster was recovered, or `after` is a future revision and so must come from another
+            cluster.
 
     """
 
@@ -241,7 +243,7 @@ class Changes:
 
     @property
     def connected(self) -> bool:
-        """False during an outage, after which the iteration goes on by itself."""
+        """False during an outage. Iteration resumes automatically afterwards."""
         return not self._why_lost and (self._has_answer or bool(self._watch.connected))
 
     def __aiter__(self) -> Self:

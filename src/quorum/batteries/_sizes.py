@@ -1,11 +1,11 @@
-"""An estimate of a value's size that is the same on every replica, for limits in bytes.
+"""Deterministic size estimates, for enforcing byte limits identically on every replica.
 
-It decides what a command does, so two releases of a class must agree on it, too. A field that only
-the newer one has keeps its default until the upgrade. So a default does not count.
-A factory is never called, because its result may depend on the machine. Instead, a field with a
+The estimate affects what a command does, so two releases of a class must also agree on it. A field
+added in the newer release keeps its default until the upgrade, so default values are not counted. A
+factory is never called, because its result may depend on the machine. Instead, a field with a
 factory counts only if its contents exceed `RECORD_BYTES`.
 
-Where an estimate that is too small would lose a value, `size_in_result` measures its encoding.
+Where an underestimate would lose a value, `size_in_result` measures the actual encoding.
 """
 
 from __future__ import annotations

@@ -16,11 +16,11 @@ V = TypeVar("V")
 
 @define(slots=False)
 class Value(Generic[V]):
-    """One value, None at first."""
+    """A single replicated value, initially None."""
 
     value: V | None = None
     version: int = 0
-    """Counts changes, and leaps when the cluster is recovered."""
+    """Incremented by each change; jumps ahead when the cluster is recovered."""
 
     @command
     def put(self, value: V) -> int:

@@ -1,6 +1,6 @@
 """Raft's network: wire format, framing, TCP and TLS connections, snapshot transfer.
 
-A transport of your own implements `Link`. `quorum.testing.LINK_CHECKS` tests it.
+To add a custom transport, implement `Link` and test it with `quorum.testing.LINK_CHECKS`.
 """
 
 from quorumkit._lazy import lazy_names

@@ -1,13 +1,13 @@
-"""Decides which address a server has. Each server is the only owner of its address.
+"""Determines a server's advertised address. Only the server itself decides it.
 
-Its settings alone do not always tell. If its entry in `members` differs from `listen`, that entry
-may be a proxy in front of it, or the address of a machine that is gone. So:
+The settings alone can be ambiguous. If the server's entry in `members` differs from `listen`, that
+entry may be a proxy in front of it, or the address of a machine that no longer exists. Therefore:
 
-1. A server calls all members, and announces both addresses in its handshake.
-2. Its peers *probe* the `candidates` in order, and tell it the first one at which it has answered
+1. A server dials all members and announces both addresses in its handshake.
+2. Its peers *probe* the `candidates` in order and report the first one on which it responded
    (`quorum.net._announcer`).
-3. It chooses among those (`OwnAddress`), and stores its choice in the configuration
-   (`quorum._trio.addresses`).
+3. The server chooses among the reported addresses (`OwnAddress`) and stores its choice in the
+   configuration (`quorum._trio.addresses`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The calls and probes by which servers find their addresses; see `quorum.net._addresses`."""
+"""The announcements and probes used for address discovery; see `quorum.net._addresses`."""
 
 from __future__ import annotations
 

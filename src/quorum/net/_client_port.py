@@ -2,8 +2,8 @@
 
     client:  PREFIX · MAGIC, then TLS if it is configured, then frames in both directions
 
-Clients use the port of the servers, and the first byte tells them apart. They have their own limit,
-so they cannot crowd out servers. `quorum._remote` defines the frames.
+Clients and peers share one port, and the first byte tells them apart. Clients have a separate
+connection limit, so they cannot crowd out servers. `quorum._remote` defines the frames.
 """
 
 from __future__ import annotations

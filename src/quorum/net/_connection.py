@@ -5,17 +5,17 @@
 
 All but the magic may go through TLS (`quorum.net._tls`).
 
-**Sending** does not wait. The kernel takes what it can, and the rest goes into an outbox of limited
-size, which a task empties. When the outbox is full, its oldest frames are dropped; Raft sends again
-what was lost. A sender whose frames must not be lost calls `wait_room` first.
+**Sending** never blocks. The kernel takes what it can, and the rest goes into a bounded outbox,
+which a task drains. When the outbox is full, its oldest frames are dropped; Raft retransmits what
+was lost. A sender whose frames must not be lost calls `wait_room` first.
 
 **Keepalive.** If a proxy or a tunnel forgets a connection, both ends still consider it open, but no
 data arrives. So each end sends an empty frame when it has sent nothing else for a second, and
 closes a connection on which nothing has arrived for `SILENT_CHECKS_MAX` seconds.
 
-**Large messages.** A message of some MiB may take longer than an election timeout, and no heartbeat
-can overtake it. While only a part of it has arrived, the receiver answers `RECEIVING` from time to
-time, and both ends take the progress as a sign of life (`Receiver.part_received`).
+**Large messages.** A message of several MiB may take longer than an election timeout, and no
+heartbeat can overtake it. While only part of it has arrived, the receiver periodically replies
+`RECEIVING`, and both ends take the progress as a sign of life (`Receiver.part_received`).
 """
 
 from __future__ import annotations

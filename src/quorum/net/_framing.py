@@ -1,8 +1,8 @@
-"""Frames: a stream of bytes cut into bodies, each with its length and a checksum.
+"""Framing: splits a byte stream into bodies, each with a length and a checksum.
 
     length u32 · CRC-32 of the body u32 · body          (little-endian)
 
-Frames have their own checksum because that of TCP has only 16 bits, which is too weak for large
+Frames have their own checksum because TCP's has only 16 bits, which is too weak for large
 snapshots. It costs about 0.2 µs per KiB. `quorum.net.wire` defines the bodies.
 """
 

@@ -1,7 +1,7 @@
 """Keeps both ends of a connection informed of each other's identity.
 
-A server learns its cluster ID after its first connections are open. It then repeats its `Hello` on
-each of them, so that every message is delivered with the identity that its sender had.
+A server learns its cluster ID after its first connections are open. It then resends its `Hello` on
+each of them, so that every message is delivered with its sender's identity at the time of sending.
 """
 
 from __future__ import annotations

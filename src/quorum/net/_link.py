@@ -26,11 +26,11 @@ from quorum.storage import IncomingSnapshot, StoredSnapshot
 
 
 class Receiver(Protocol):
-    """The server's side of a link: where arrivals are delivered."""
+    """The server's side of a link, to which incoming messages are delivered."""
 
     @property
     def identity(self) -> Identity:
-        """The sender's identity, which the link delivers with each message.
+        """This server's identity, which the link must deliver with each outgoing message.
 
         It changes while the server joins or bootstraps a cluster, and never afterwards.
         """
@@ -41,20 +41,20 @@ class Receiver(Protocol):
         ...
 
     def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
-        """Report that a large message from or to this peer, with this server ID, makes progress.
+        """Report progress on a large message to or from the peer with this name and server ID.
 
-        If a message can take longer than an election timeout, both ends must call this meanwhile,
-        because heartbeats wait behind it. Never call it for a message of up to a kilobyte: each
-        call also puts off the repetition of lost requests.
+        If a message can take longer than an election timeout, both ends must call this while it is
+        in transit, because heartbeats wait behind it. Never call it for a message of up to a
+        kilobyte: each call also postpones the retransmission of lost requests.
         """
         ...
 
     def stopped(self, peer: NodeId) -> None:
-        """Report that a peer's process has ended, if you know. It only speeds up an election."""
+        """Report that a peer's process has exited. This optional hint speeds up failover."""
         ...
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:
-        """Start receiving a snapshot in chunks. The caller must call its `discard` at the end."""
+        """Start receiving a snapshot in chunks. Always call `discard` on the result when done."""
         ...
 
     async def snapshot_received(
@@ -65,7 +65,7 @@ class Receiver(Protocol):
 
 
 class Link(Protocol):
-    """One server's connections with all the others."""
+    """The transport that connects one server to its peers."""
 
     async def run(
         self,
@@ -73,19 +73,21 @@ class Link(Protocol):
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Carry messages until cancelled.
+        """Send and receive messages until cancelled.
 
-        Report `started` only when peers can reach this server, because a founder with an empty disk
-        then begins to listen for its cluster. Drop the messages that a broker has kept from before
-        this call: those of a deleted cluster would keep a new one from forming.
+        Report `started` only once peers can reach this server, because an initial member with an
+        empty disk then starts listening for an existing cluster. Drop any messages that a broker
+        retained from before this call: messages from a deleted cluster would prevent a new one from
+        forming.
         """
         ...
 
     def send(self, sends: Sequence[Send]) -> None:
-        """Send messages in order for each peer, and drop those without room. Never blocks.
+        """Send messages in order per peer, dropping any that cannot be queued. Never blocks.
 
-        Each carries the present `Receiver.identity`. Its size is bounded only by
-        `Config.message_bytes_max` and `Config.command_bytes_max`, so cut it into frames if needed.
+        Each message carries the current `Receiver.identity`. Its size is bounded only by
+        `Config.message_bytes_max` and `Config.command_bytes_max`, so split it into frames if
+        needed.
         """
         ...
 
@@ -95,38 +97,39 @@ class Link(Protocol):
         """Deliver a snapshot; raise `OSError` or `ProtocolError` if it may not have arrived.
 
         The other end passes `message` to `Receiver.received`, and the bytes to `receive_snapshot`.
-        Return when `snapshot_received` has returned there. Give up if the peer falls silent.
+        Return when `snapshot_received` has returned there. Give up if the peer stops responding.
         """
         ...
 
     def learn(self, peer: NodeId, address: str) -> None:
-        """Note where a peer listens (`host:port`); the newest address counts."""
+        """Record a peer's address (`host:port`), replacing any earlier one."""
         ...
 
 
 class FindsCluster(ABC):
-    """The base of our own links, which can ask their peers whether a cluster exists.
+    """Base class of the built-in links, which can ask their peers whether a cluster exists.
 
-    With any other link, the server waits for calls of that cluster (`quorum._trio.loop`).
+    With any other link, the server waits for an existing cluster to contact it
+    (`quorum._trio.loop`).
     """
 
     @abstractmethod
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
         """Return a peer that belongs to a cluster, and that cluster's ID; None if there is none.
 
-        It is called once, while `run` runs, on a server with an empty log and these founding
-        voters. The server starts no election until it returns.
+        Called once, while `run` is active, on a server with an empty log. `founders` are the
+        initial voters. The server starts no election until it returns.
         """
 
 
 @runtime_checkable
 class CarriesClients(Protocol):
-    """An optional interface of a `Link` through which `quorum.connect` reaches the server."""
+    """An optional `Link` interface that lets `quorum.connect` reach the server."""
 
     def accept_clients(self, serve: Callable[[trio.abc.Stream], Awaitable[None]]) -> None:
-        """Keep this function, and from now on await it in a task for the stream of each client.
+        """Register `serve`, to be awaited in a separate task with each client's stream.
 
-        It returns when the client has gone, and closes the stream. It trusts the client, so the
-        transport must keep strangers out. A stream delivers its bytes in order, or breaks.
+        `serve` closes the stream and returns when the client disconnects. It trusts the client, so
+        the transport must authenticate it. A stream must deliver its bytes in order or fail.
         """
         ...

@@ -27,13 +27,13 @@ BOOTSTRAP_WAIT = 1.5
 
 
 class MemoryNetwork:
-    """Connects the servers of one process: hand `network.link(id)` to each `open_server`."""
+    """Connects servers within one process. Pass `network.link(id)` to each `open_server`."""
 
     def __init__(
         self, *, delay: float = 0.0, loss: float = 0.0, random: Random | None = None
     ) -> None:
         self.delay = delay
-        """Seconds that a message travels; may be changed at any time."""
+        """The one-way latency in seconds; may be changed at any time."""
         self.loss = loss
         """The probability of losing a message, from 0 to 1. Snapshots are never lost this way."""
         self._random = random or Random(0)
@@ -45,18 +45,18 @@ class MemoryNetwork:
         return self._links.setdefault(id, MemoryLink(self, id))
 
     def cut(self, source: NodeId, target: NodeId) -> None:
-        """Lose everything from `source` to `target`, this direction only, until `heal`."""
+        """Drop all traffic from `source` to `target`, in that direction only, until `heal`."""
         self._cut[source, target] = None
 
     def isolate(self, *group: NodeId) -> None:
-        """Cut this group of servers off from all others known so far, both ways, until `heal`."""
+        """Partition these servers from all others known so far, both ways, until `heal`."""
         for other in self._links.keys() - set(group):
             for member in group:
                 self.cut(member, other)
                 self.cut(other, member)
 
     def heal(self) -> None:
-        """Undo every cut."""
+        """Remove all partitions."""
         self._cut.clear()
 
     def loses(self) -> bool:

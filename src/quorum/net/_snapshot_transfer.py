@@ -4,9 +4,9 @@
     sender: chunks from there on, or from 0
     receiver, once all of it is durable: an empty chunk at the end, as a receipt
 
-When a transfer breaks off, the receiver keeps what it has on its disk, and the next one from the
-same sender with the same mark resumes there; the digest (SHA-256) makes sure that both mean the
-same bytes.
+If a transfer is interrupted, the receiver keeps the partial data on disk, and the next transfer
+with the same sender and mark resumes from there. A SHA-256 digest verifies that both ends have the
+same prefix.
 
 Each end holds only a few chunks in memory. The receiver keeps at most one interrupted transfer on
 its disk.

@@ -1,13 +1,12 @@
-"""Servers connected by TCP: each dials the others when it has something to send to them.
+"""The TCP transport. Each server dials a peer when it has something to send.
 
-Both ends of a connection send on it, so a server can answer one whose address it does not know
-yet. When two servers dial each other at the same moment there are two connections, and each end
-sends on the one that it has seen last; when that ends, it goes back to the other. Connections that
-carry no data any more are noticed and replaced (`quorum.net._connection`). How a server that has
-moved is found is explained in `quorum.net._addresses`.
+Connections are bidirectional, so a server can respond to a peer whose address it does not know yet.
+If two servers dial each other simultaneously, each sends on the connection that it saw last, and
+falls back to the other if that one closes. Dead connections are detected and replaced
+(`quorum.net._connection`). `quorum.net._addresses` explains how a server is found after it moves.
 
-With a secret or `tls`, strangers are refused (see `quorum.net._tls`). Otherwise every program that
-reaches the port and names the cluster is accepted, so protect the port.
+With a secret or `tls`, unauthenticated peers are rejected (see `quorum.net._tls`). Otherwise any
+program that reaches the port and names the cluster is accepted, so protect the port.
 """
 
 from __future__ import annotations
@@ -98,30 +97,30 @@ _NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses 
 
 
 class TcpLinks(FindsCluster):
-    """One server's TCP connections; hand it to `open_server`.
+    """One server's TCP transport. Pass it to `open_server`.
 
     Args:
         id: the server's name.
-        cluster: the cluster's name; servers of other clusters are refused.
-        listen: host and port on which to listen; port 0 is any free one (see `address`).
-        listener: used instead of `listen`. Its streams still begin with `MAGIC`, so look at their
-            first bytes with `MSG_PEEK`.
-        addresses: where to look for the servers (`host:port`) if the cluster has stored no address
-            (`Members.addresses`), or they do not answer there. This server announces its own entry.
-        config: the same as the server's.
-        tls: with it both ends of each connection prove their names, and the traffic is encrypted.
-            Either all servers use it, or none.
-        secret, secret_file: used instead of `tls`; as for `serve`, with the same variables.
-        bootstrap_wait: seconds for which a server with an empty disk that is the only founding
-            member waits for calls of its former cluster. None: two election timeouts and half a
-            second, or no time on port 0, which no other server can know.
-        await_founders: a server with an empty disk bootstraps only after all founding members have
-            answered. Otherwise a majority with empty disks does, even while a cluster's last
-            survivor is down.
-        random: varies the pauses between attempts to connect.
+        cluster: the cluster name. Servers from other clusters are rejected.
+        listen: the host and port to listen on. Port 0 picks a free port (see `address`).
+        listener: used instead of `listen`. Its streams must still begin with `MAGIC`, so inspect
+            their first bytes with `MSG_PEEK`.
+        addresses: fallback addresses (`host:port`) for servers that have no stored address
+            (`Members.addresses`) or do not respond at it. This server advertises its own entry.
+        config: the server's `Config`.
+        tls: enables mutual authentication and encryption. Use it on all servers or on none.
+        secret, secret_file: used instead of `tls`; as for `serve`, with the same environment
+            variables.
+        bootstrap_wait: how many seconds a sole initial member with an empty disk waits to be
+            contacted by its former cluster. None means two election timeouts plus half a second, or
+            no wait on port 0, which no other server can know.
+        await_founders: bootstrap from an empty disk only after all initial members have responded.
+            Otherwise a majority with empty disks can bootstrap while the last survivor of an
+            existing cluster is down.
+        random: the source of jitter for reconnection delays.
 
     Raises:
-        ConfigError: an address or the sizes cannot be used.
+        ConfigError: an address or size limit is invalid.
 
     """
 
@@ -183,9 +182,10 @@ class TcpLinks(FindsCluster):
         self._nursery: trio.Nursery | None = None
         self._address: str | None = None
         self.accepts_cluster: Callable[[ClusterId], bool] = lambda _cluster_id: True
-        """Decides whether a peer's cluster ID is accepted, if it is not this server's own.
+        """Decides whether to accept a peer whose cluster ID differs from this server's.
 
-        Set it if your program learns the ID elsewhere, as by gossip, while the log is still empty.
+        Set it if your program learns the ID elsewhere, for example through gossip, while the log is
+        still empty.
         """
         self._own = OwnIdentity(ANONYMOUS)
         self._accepted = trio.CapacityLimiter(CONNECTIONS_MAX)
@@ -220,7 +220,7 @@ class TcpLinks(FindsCluster):
             self._log_unreachable(known, f"its address is invalid: {error}")
 
     def look_for(self, peer: NodeId, address: Address) -> None:
-        """Use an address as if it were among the `addresses` of the constructor."""
+        """Add a fallback address, as if it had been passed in the constructor's `addresses`."""
         if peer != self.id:
             self._peer(peer).given = address
 
@@ -285,11 +285,11 @@ class TcpLinks(FindsCluster):
     # Before a bootstrap.
 
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
-        """See `FindsCluster`: give unknown peers time to call, and ask all known addresses.
+        """Look for an existing cluster: wait for unknown peers to dial in, and ask known ones.
 
-        With `await_founders`, a founding member is asked until it answers, also if its address is
-        not known yet; without, it is asked once. Any other peer counts as down at once only if its
-        port is closed; see `SEARCH_SECONDS`.
+        With `await_founders`, each initial member is retried until it responds, even if its address
+        is not known yet; otherwise it is asked once. Any other peer is considered down immediately
+        only if its port is closed. See `FindsCluster` and `SEARCH_SECONDS`.
         """
         found: tuple[NodeId, ClusterId] | None = None
 

@@ -1,13 +1,14 @@
-"""Mutual TLS between servers: both ends of a connection prove their names.
+"""Mutual TLS between servers: both ends of a connection authenticate by name.
 
     dialler:  MAGIC (in clear), then the TLS handshake, then Hello and everything else inside it
 
-`MAGIC` stays in clear so that the protocols on one port differ in their first bytes. Both ends show
-a certificate of the common authority. It must contain the server name of their Hello: as a dNSName
-or URI among its subject alternative names, spelled exactly alike (wildcards and the common name do
-not count). So no server can use another server's name. A certificate with a name of `Tls.clients`
-opens no connection between servers, unless it is a member's. With a secret, names are not checked,
-because each holder could sign any name for itself.
+`MAGIC` is sent in cleartext so that protocols sharing a port can be told apart by their first
+bytes. Both ends present a certificate from the same certificate authority. Its subject alternative
+names must include the exact server name from the Hello, as a dNSName or URI (wildcards and the
+common name are ignored), so no server can impersonate another.
+
+A certificate with a name in `Tls.clients` cannot open a peer connection unless it belongs to a
+member. With a secret, names are not checked, because any holder could sign any name for itself.
 
 A stream that ends without a TLS close message is not treated as an attack: frames have lengths, and
 a snapshot has a receipt, so missing data is noticed anyway.
@@ -58,12 +59,12 @@ def check_server_name(connection: TlsStream | ssl.SSLObject, name: str) -> None:
 
 
 class BaseTls:
-    """The handshakes, which are the same with certificate files (`Tls`) and with a secret."""
+    """The TLS handshakes, shared by certificate files (`Tls`) and secrets."""
 
     _certificates: Contexts
 
     async def dial(self, stream: trio.SocketStream, name: str) -> TlsStream:
-        """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""
+        """Perform the client handshake; raise `ProtocolError` unless the peer is server `name`."""
         tune(stream)
         await stream.send_all(MAGIC)
         secure = await start_tls(stream, self._certificates, ProtocolError)
@@ -71,19 +72,19 @@ class BaseTls:
         return secure
 
     def client_context(self) -> ssl.SSLContext:
-        """Return the context for a connection that is dialled now; see `check_server_name`."""
+        """Return the current SSL context for outgoing connections; see `check_server_name`."""
         return self._certificates.client_context()
 
     async def accept(self, stream: trio.SocketStream) -> TlsStream:
-        """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
+        """Read the magic and perform the server handshake. The name is checked with the Hello."""
         return await self.accept_client(stream)
 
     def is_client(self, _names: Collection[str], /) -> bool:
-        """Return whether a certificate with these names is that of a client."""
+        """Return whether a certificate with these names belongs to a client."""
         return False
 
     async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
-        """Encrypt as the acceptor of a client; a subclass may ask less of it than of a server."""
+        """Perform the server handshake with a client, for which a subclass may relax the checks."""
         tune(stream)
         start = await read_magic(stream, len(MAGIC))
         assert start == b"", "no byte behind the magic was read"
@@ -98,21 +99,23 @@ class BaseTls:
 
 @frozen
 class Tls(BaseTls):
-    """A server's certificate files (PEM). Raise `ConfigError` if they cannot be used together.
+    """A server's PEM certificate files. Raises `ConfigError` if they cannot be used together.
 
-    Certificates are checked when connections are made, so an expired one ends no open connection.
-    Renewed files are used for the next connection, without a restart.
+    Certificates are verified during the handshake, so expiry does not close open connections.
+    Renewed files take effect on the next connection, without a restart.
     """
 
     certificate: str | PathLike[str]
     """This server's certificate, followed by any intermediate certificates."""
     key: str | PathLike[str]
-    """Its private key, not encrypted. Only the server should be able to read the file."""
+    """The certificate's unencrypted private key. Only the server should be able to read it."""
     authority: str | PathLike[str]
-    """The certificate of the authority that signs those of all servers, and ideally no others."""
+    """The certificate of the CA that signs all server certificates, and ideally no others."""
     clients: tuple[str, ...] = field(default=(), converter=_names)
-    """Names in the certificates of clients (`quorum.connect`) that a server accepts besides those
-    of members. A client may run all commands and change the members."""
+    """The certificate names accepted from clients (`quorum.connect`), besides member names.
+
+    A client may run any command and change the membership.
+    """
     _certificates: Certificates = field(init=False, repr=False, eq=False)
 
     @_certificates.default

@@ -1,19 +1,19 @@
 """The wire format of the handshake, the messages and snapshot chunks.
 
-A connection is a sequence of frames (`quorum.net._framing`), each with one body of this module. The
-first one each way is a `Hello`; its purpose decides what follows: messages, or one
-`InstallSnapshot` and its chunks. A body is version u8 · type u8 · fields.
+A connection is a sequence of frames (`quorum.net._framing`), each containing one of the bodies
+defined here. The first in each direction is a `Hello`; its purpose decides what follows: messages,
+or one `InstallSnapshot` and its chunks. A body is version u8 · type u8 · fields.
 
 A `Hello` offers a range of versions (`quorumkit._net.versions`), and has the same layout in all of
-them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five texts · additions of
+them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five strings · additions from
 later releases, which are ignored. The first addition is an optional `Announcement`: index u64 · two
-lengths u16 · two addresses. All other bodies have the highest version that both ends offer.
+lengths u16 · two addresses. All other bodies use the highest version that both ends offer.
 
-Each other type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
-comparisons, and nothing is guessed or coerced: a body is exactly what `encode` makes, or it is a
-`ProtocolError`. Only the last field of a type has a variable length; names are UTF-8, the run of
-an AppendEntries is packed by `quorum.codec` and travels as it is from the leader's memory to
-the follower's disk. Memory stays within a small multiple of the frame, and a frame has a limit.
+Every other type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
+comparisons. Nothing is guessed or coerced: anything that `encode` would not produce is a
+`ProtocolError`. Only a type's last field has variable length, and names are UTF-8. The run in an
+AppendEntries is packed by `quorum.codec` and travels unchanged from the leader's memory to the
+follower's disk. Memory use stays within a small multiple of the frame size, which is bounded.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Hello:
     purpose: Purpose = Purpose.MESSAGES
     identity: Identity = ANONYMOUS
     version: int = VERSION
-    """The newest version of the protocol that the sender speaks."""
+    """The newest protocol version that the sender supports."""
     oldest_version: int = VERSION
     announcement: Announcement = Announcement()
 
@@ -430,15 +430,15 @@ def _read_announcement(data: bytes) -> Announcement:
 
 
 def is_hello(data: bytes) -> bool:
-    """Return whether this body is a `Hello`. A server repeats it when its identity changes."""
+    """Return whether this body is a `Hello`. A server resends it when its identity changes."""
     return len(data) > 1 and data[1] == _HELLO
 
 
 def decode_hello(data: bytes, *, ours: Hello) -> Hello:
     """Decode a handshake.
 
-    Raise ProtocolError if it is invalid, and `WrongCluster` if its sender belongs to another
-    cluster than we do, or speaks none of our versions.
+    Raises ProtocolError if it is invalid, and `WrongCluster` if the sender belongs to a different
+    cluster or supports none of our protocol versions.
     """
     if len(data) > _HEAD.size and is_hello(data):
         negotiate(
@@ -490,7 +490,7 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 
 def frame_bytes_max(config: Config) -> int:
-    """Return the size of the longest body that a server with these settings sends."""
+    """Return the maximum frame body size, in bytes, for a server with these settings."""
     payload = max(config.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
     # Besides its payload, an entry takes 5 bytes, plus 24 if its term and its stamp differ from
     # those of its neighbours. In a `Forward`, all terms and stamps are equal.

@@ -1,4 +1,4 @@
-"""Matches the requests of callers with their results. Like the core, it performs no I/O."""
+"""Matches callers' requests with their results. Like the core, it is sans-IO."""
 
 from quorum.pending._futures import Future, SharedFuture
 from quorum.pending._requests import Pending

@@ -65,15 +65,14 @@ Callback: TypeAlias = Callable[["outcome.Maybe[Any]"], None]
 
 
 class Future:
-    """The result that one caller waits for.
+    """A pending result with a single waiter.
 
-    Each request creates a future, so that must be cheap. Therefore the class has no constructor,
-    and the defaults of its fields are class attributes.
+    Every request creates a future, so creation must be cheap. The class therefore has no
+    constructor, and its field defaults are class attributes.
     """
 
     result_count: int = 0
-    """For a request with several commands, the length of the list of results that the caller gets.
-    0 means that the caller gets a single result, not a list."""
+    """The number of results for a multi-command request; 0 for a single result, not a list."""
     results: Sequence[Any] = ()
     """The results that have arrived so far, if the caller waits for a list."""
     _callback: Callback | None = None
@@ -81,7 +80,7 @@ class Future:
     """The outcome, if it came before the caller began to wait."""
 
     def then(self, callback: Callback) -> None:
-        """Register the only callback. It is called at once if the outcome is known already."""
+        """Register the single callback, calling it immediately if the future is complete."""
         self._callback = callback
         if self._early is not None:
             callback(self._early)
@@ -111,18 +110,18 @@ class Future:
 
 
 class SharedFuture:
-    """The result that several readers wait for."""
+    """A pending result shared by several readers."""
 
     callers: int = 1
     """The number of requests that share this future, including cancelled ones."""
     expires: float = inf
-    """The time, on the driver's clock, at which the callers get an error."""
+    """The time, on the driver's clock, at which the request times out."""
     _callbacks: tuple[Callback, ...] = ()
     _result: Any = None
     _error: MakeError | None = None
 
     def then(self, callback: Callback) -> None:
-        """Register one more callback. It is called at once if the outcome is known already."""
+        """Add a callback, calling it immediately if the future is complete."""
         if self._error is not None:
             callback(outcome.Error(self._error()))
         elif self._result is not None:
@@ -131,13 +130,13 @@ class SharedFuture:
             self._callbacks += (callback,)
 
     def settle(self, result: object) -> None:
-        """Give this result to all callers."""
+        """Complete the future with this result for all callers."""
         self._result = Result(result)
         for callback in self._callbacks:
             callback(self._result)
 
     def fail(self, error: MakeError) -> None:
-        """Give this error to all callers."""
+        """Complete the future with this error for all callers."""
         self._error = error
         for callback in self._callbacks:
             callback(outcome.Error(error()))

@@ -1,4 +1,4 @@
-"""Tracks pending requests, and delivers each result to its caller.
+"""Tracks pending requests and delivers each result to its caller.
 
 A proposal goes through three stages:
 
@@ -76,11 +76,11 @@ S = TypeVar("S", bound=SharedFuture)
 
 
 class Pending(Generic[F, S]):
-    """All requests of one server that have no answer yet.
+    """Tracks a server's outstanding requests.
 
     Args:
-        config: the settings of the core.
-        clock: returns the time that the core is given, in seconds. Only `timeout` needs it.
+        config: the core's settings.
+        clock: returns the core's time in seconds. Needed only for `timeout`.
         futures: subclasses of `Future` and `SharedFuture`, if callbacks are not enough.
 
     """
@@ -122,12 +122,15 @@ class Pending(Generic[F, S]):
         self._entries_max = min(config.tuning.entries_max, COMMANDS_MAX)
         self._lone_batches = 0
         self.on_request: Callable[[], None] = lambda: None
-        """Called when `gather` has a new event to return. The driver may step the core inside this
-        call, so the request may be complete before its future is returned."""
+        """Called when `gather` has a new event to return.
+
+        The driver may step the core inside this call, so the request may be complete before its
+        future is returned.
+        """
         self.silent_voters: Callable[[], tuple[NodeId, ...]] = tuple
-        """Returns the voters that do not answer, for the texts of errors."""
+        """Returns the unresponsive voters, for use in error messages."""
         self.timeout = inf
-        """Seconds after which a request without an answer fails."""
+        """The request timeout, in seconds."""
         self.deadline: float = inf
         """The time, on the driver's clock, at which `expire` must be called."""
 
@@ -135,13 +138,13 @@ class Pending(Generic[F, S]):
         return self._waiting
 
     def has_lone_caller(self) -> bool:
-        """Return True if requests have come one at a time recently, and still do."""
+        """Return whether requests have recently been arriving one at a time, and still are."""
         return self._waiting == 1 and self._lone_batches >= LONE_BATCHES
 
     # Requests of callers.
 
     def propose(self, command: bytes) -> F:
-        """Request that a command is replicated."""
+        """Request replication of a command."""
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
         group = self._group_with_room(1, len(command))
@@ -153,7 +156,7 @@ class Pending(Generic[F, S]):
         return waiter
 
     def propose_many(self, commands: Sequence[bytes]) -> F:
-        """Request that commands are replicated next to each other, all or none."""
+        """Request replication of several commands, consecutively and atomically."""
         if len(commands) > COMMANDS_MAX:
             raise ValueError(f"{len(commands)} commands in one call, the limit is {COMMANDS_MAX}")
         if set(map(type, commands)) != {bytes}:
@@ -168,7 +171,7 @@ class Pending(Generic[F, S]):
         return waiter
 
     def read(self, *, lease: bool = False, max_age: float = 0.0) -> S:
-        """Request a read barrier. Equal requests of one turn share one round (thesis 6.4)."""
+        """Request a read barrier. Identical requests in one turn share a round (thesis 6.4)."""
         if self._waiting >= self._waiting_max:
             self._reject()
         self._waiting += 1
@@ -184,7 +187,7 @@ class Pending(Generic[F, S]):
         return waiter
 
     def change(self, members: Members, expected: Index | None, *, leaves: bool = False) -> F:
-        """Request a change of members; with `leaves` it removes this server."""
+        """Request a membership change. Set `leaves` if the change removes this server."""
         size, limit = len(members.to_bytes()), MEMBERS_BYTES_MAX // 2
         if size > limit:  # the joint configuration contains the old members as well
             raise ValueError(
@@ -197,7 +200,7 @@ class Pending(Generic[F, S]):
         return waiter
 
     def upgrade(self, version: int, rehearsed: Index | None = None, *, founding: bool = False) -> F:
-        """Request that the cluster uses a version of the machine from now on."""
+        """Request that the cluster switch to this state machine version."""
         waiter = self._new_waiter()
         tag = self._ask(Group([waiter]))
         self._events.append(UpgradeProposed(tag, version, rehearsed, founding))
@@ -205,7 +208,7 @@ class Pending(Generic[F, S]):
         return waiter
 
     def transfer(self, to: NodeId) -> F:
-        """Request a transfer of leadership."""
+        """Request a leadership transfer."""
         waiter = self._new_waiter()
         self._events.append(TransferRequested(self._ask(Group([waiter])), to))
         self.on_request()
@@ -225,14 +228,14 @@ class Pending(Generic[F, S]):
     # Answers of the core.
 
     def admit(self, tag: Tag, first: Index, term: Term) -> None:
-        """Note the index and term that a request has in the log."""
+        """Record the log index and term assigned to a request."""
         group = self._take(tag)
         group.first, group.stop, group.term = first, first + group.entries, term
         group.commands.clear()
         self._admitted.append(group)
 
     def answer(self, tag: Tag, index: Index) -> None:
-        """Let the callers of a request continue."""
+        """Complete a request and wake its callers."""
         if tag in self._reads:
             self._take_read(tag).settle(index)
             return
@@ -241,7 +244,7 @@ class Pending(Generic[F, S]):
         group.settle(index)
 
     def refuse(self, refusal: Refuse) -> None:
-        """Fail the callers of a refused request."""
+        """Fail a request that the core has rejected."""
         silent = () if refusal.leader else self.silent_voters()
         error = partial(refused, refusal, silent)
         if refusal.tag in self._reads:
@@ -252,7 +255,7 @@ class Pending(Generic[F, S]):
     # Results from the log.
 
     def applied(self, run: Entries, results: Sequence[Any]) -> None:
-        """Give the results of applied entries to their callers; there is one for each entry."""
+        """Deliver the results of applied entries, one per entry, to their callers."""
         if len(results) != len(run.terms):
             raise ValueError(
                 f"{len(results)} results for {len(run.terms)} entries; no caller was answered: "
@@ -266,7 +269,7 @@ class Pending(Generic[F, S]):
         self._sweep()
 
     def configured(self, index: Index) -> None:
-        """Complete the changes of members up to `index`, which holds a final configuration."""
+        """Complete the membership changes up to `index`, which holds a final configuration."""
         for group in self._admitted:
             if group.change and group.first == group.stop <= index + 1:
                 self._waiting -= len(group.waiters)
@@ -288,20 +291,20 @@ class Pending(Generic[F, S]):
         self._sweep()
 
     def doubt(self, now: float) -> None:
-        """Limit the wait for results, because the leader has changed and they may never come."""
+        """Set a deadline for pending results, which may never arrive after a leader change."""
         expires = now + DOUBT_TIMEOUTS * self._config.election_timeout
         for group in self._admitted:
             group.expires, group.has_lost_leader = min(group.expires, expires), True
             self.deadline = min(self.deadline, group.expires)
 
     def disk_stalled(self) -> None:
-        """End the waits for entries, so that their callers can turn to another server."""
+        """Fail requests that are waiting for entries, so callers can try another server."""
         for group in self._admitted:
             self._fail(group, stalled)
         self._sweep()
 
     def server_removed(self) -> None:
-        """End the waits for entries, because a removed server receives no more."""
+        """Fail requests that are waiting for entries, which a removed server never receives."""
         for group in self._admitted:
             if group.leaves:
                 self._waiting -= len(group.waiters)
@@ -327,7 +330,7 @@ class Pending(Generic[F, S]):
         self.deadline = min((each.expires for each in waiting), default=inf)
 
     def close(self, error: MakeError) -> None:
-        """Fail all requests, because the server stops. Later ones raise this error at once."""
+        """Fail all requests at shutdown. Later requests raise this error immediately."""
         self._closed, self._waiting_max = self._closed or error, 0
         for group in self._admitted:
             self._fail(group, interrupted)
@@ -345,7 +348,7 @@ class Pending(Generic[F, S]):
         self.deadline = inf
 
     def raise_if_closed(self) -> None:
-        """Raise the error of `close`, if it was called."""
+        """Raise the error that was passed to `close`, if any."""
         if self._closed is not None:
             raise self._closed()
 

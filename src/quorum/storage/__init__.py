@@ -1,7 +1,8 @@
-"""Storage of the state that a server must not lose: term, vote, log and the newest snapshot.
+"""Durable storage for a server's term, vote, log and latest snapshot.
 
-`Storage` is the protocol. `JournalStorage` stores on disk, `MemoryStorage` in memory. A storage
-makes no decisions: it performs writes in the given order, and returns when they are durable.
+`Storage` is the protocol, implemented on disk by `JournalStorage` and in memory by `MemoryStorage`.
+A storage makes no decisions: it performs writes in the given order and returns once they are
+durable.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ received one. Either may become current soon."""
 
 
 def new_server_id(random: Random | None = None) -> ServerId:
-    """Draw the ID of a new storage; by default from the operating system's randomness."""
+    """Generate a random ID for a new storage, using the OS's random source by default."""
     return f"{(random or SystemRandom()).getrandbits(64):016x}"
 
 
@@ -42,15 +43,15 @@ def first_mark(members: Members | None) -> SnapshotMark:
 
 
 class StoredSnapshot(Protocol):
-    """A durable snapshot that is open for reading. It stays readable after it was deleted."""
+    """A durable snapshot opened for reading. It remains readable even if it is deleted."""
 
     @property
     def size(self) -> int:
-        """Its size in bytes."""
+        """The snapshot's size in bytes."""
         ...
 
     async def read(self, offset: int, size: int) -> bytes:
-        """Return `size` bytes from this offset, or fewer at the end. Raise `StorageError`."""
+        """Return `size` bytes from `offset`, or fewer at the end. May raise `StorageError`."""
         ...
 
     def close(self) -> None:
@@ -59,15 +60,15 @@ class StoredSnapshot(Protocol):
 
 
 class IncomingSnapshot(Protocol):
-    """A snapshot that arrives in pieces. Until `save` it is not visible, even after a crash."""
+    """A snapshot being received in chunks. It is invisible until `save`, even after a crash."""
 
     @property
     def size(self) -> int:
-        """The number of bytes that were written."""
+        """The number of bytes written so far."""
         ...
 
     async def write(self, data: bytes) -> None:
-        """Add the next bytes. Raise `SnapshotFailed` if they could not be stored."""
+        """Append bytes. Raise `SnapshotFailed` if they cannot be stored."""
         ...
 
     async def save(self) -> None:
@@ -75,79 +76,81 @@ class IncomingSnapshot(Protocol):
         ...
 
     def discard(self) -> None:
-        """Delete the snapshot if it was not saved. Further calls do nothing."""
+        """Delete the snapshot unless it has been saved. Idempotent."""
         ...
 
 
 class Storage(Protocol):
-    """The storage of one server. `trim` and the methods for snapshots may overlap with `persist`.
+    """One server's storage. `trim` and snapshot methods may run concurrently with `persist`.
 
-    A storage keeps no more than it needs: when a snapshot becomes current, older snapshots are
-    deleted, and so is the part of the log that it has replaced. Of the other snapshots it keeps the
-    newest `SPARE_SNAPSHOTS_MAX`.
+    A storage retains only what it needs. When a snapshot becomes current, older snapshots and the
+    log entries that it replaces are deleted. At most `SPARE_SNAPSHOTS_MAX` other snapshots are
+    kept, the newest ones.
 
-    It also keeps the *applied record*, about a kilobyte with which a server finds out after a crash
-    that edited code would replay its log differently. The record has its own checksums.
+    It also stores the *applied record*: about a kilobyte that lets a server detect, after a crash,
+    that edited code would replay its log differently. The record carries its own checksums.
     """
 
     @property
     def state_directory(self) -> Path | None:
-        """A folder within this server's own directory, such as `data/state`; it need not exist.
+        """A subdirectory of the data directory, such as `data/state`. It need not exist yet.
 
-        A machine that is `OnDisk` keeps its files in it. Beside it, the server saves a differing
-        state before its repair, and looks for the file of `quorum accept`. None does without these.
+        An `OnDisk` state machine keeps its files here. The server uses the parent directory to back
+        up a diverged state before repairing it, and to look for the `quorum accept` file. None
+        disables these features.
         """
         ...
 
     @property
     def is_full(self) -> bool:
-        """True while room is short. The server then keeps no old entries for lagging followers."""
+        """True while space is low. The server then retains no entries for lagging followers."""
         ...
 
     async def load(self) -> Recovered:
-        """Read back the durable state. Raise `CorruptJournal` if it is damaged; never guess.
+        """Load the durable state. Raise `CorruptJournal` if it is corrupt; never guess.
 
-        `Recovered.server_id` is drawn when the storage is created (`new_server_id`), and never
-        changes. By this ID the other servers notice that a server has lost its storage. Until the
-        first snapshot, `Recovered.mark` has the index 0 and the founding members, if any.
+        `Recovered.server_id` is generated when the storage is created (`new_server_id`) and never
+        changes. Peers use it to detect that a server has lost its storage. Until the first
+        snapshot, `Recovered.mark` holds index 0 and the initial members, if any.
         """
         ...
 
     def persist_nowait(self, order: Persist) -> bool:
         """Make a write durable if that takes less time than a task switch; else return False.
 
-        The event loop is blocked meanwhile, so a storage must limit this time, also when its disk
-        stalls. After False the driver calls `persist` with a batch that begins with this write.
-        False is always a correct answer.
+        This call blocks the event loop, so it must take bounded time even if the disk stalls. If it
+        returns False, the driver calls `persist` with a batch that starts with this write.
+        Returning False is always correct.
         """
         ...
 
     async def persist(self, batch: Sequence[Persist]) -> None:
-        """Make a batch of `Persist` effects durable before returning, with one write and one sync.
+        """Make a batch of `Persist` effects durable, with one write and one fsync.
 
-        After an error no later call may succeed: a failed sync may have dropped data that a second
-        sync would report as written. The exception is `DiskFull`, which says that the batch can be
-        repeated after a trim, or when space has become free; see `COMPACTIONS_MAX`.
+        After an error, all later calls must fail: a failed fsync may have dropped data that a
+        second fsync would report as written. The exception is `DiskFull`, which means that the
+        batch can be retried after a trim or once space is available; see `COMPACTIONS_MAX`.
         """
         ...
 
     async def save_snapshot(self, mark: SnapshotMark, data: SnapshotData) -> None:
         """Make a snapshot durable, without changing the log.
 
-        It becomes current by `trim` (a snapshot of this server) or by `Persist.reset` (one that the
-        leader sent); until then `load` returns the older one. Chunks are consumed in a worker
-        thread, and are never in memory all at once. An error that they raise is raised here. Raise
-        `SnapshotFailed` if the snapshot was not saved and nothing else has changed; any other error
-        stops the server.
+        The snapshot becomes current on `trim` (if taken locally) or `Persist.reset` (if sent by the
+        leader). Until then, `load` returns the previous one. Chunks are consumed in a worker thread
+        and are never all in memory at once. Errors from the iterator propagate to the caller.
+
+        Raise `SnapshotFailed` if the snapshot was not saved and nothing else has changed. Any other
+        error stops the server.
         """
         ...
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:
-        """Begin to store a snapshot that another server sends in pieces."""
+        """Start storing a snapshot that another server is sending in chunks."""
         ...
 
     async def open_snapshot(self, mark: SnapshotMark) -> StoredSnapshot:
-        """Check the saved snapshot with this mark, and open it. Raise `StorageError`."""
+        """Verify and open the saved snapshot with this mark. May raise `StorageError`."""
         ...
 
     async def trim(self, order: Trim) -> None:
@@ -155,7 +158,7 @@ class Storage(Protocol):
         ...
 
     async def load_applied(self) -> bytes:
-        """Return the applied record, or no bytes if there is none."""
+        """Return the applied record, or empty bytes if there is none."""
         ...
 
     async def save_applied(self, record: bytes) -> None:
@@ -163,15 +166,16 @@ class Storage(Protocol):
         ...
 
     def note_applied(self, beginning: bytes) -> None:
-        """Overwrite the beginning of the saved record, and keep its rest. Raise `OSError`.
+        """Overwrite the start of the applied record, keeping the rest. May raise `OSError`.
 
-        It is called before each answer, and blocks the event loop. The bytes must survive a kill of
-        the process, but not a power cut: write them to the operating system, without a sync.
+        This is called before each response and blocks the event loop. The bytes must survive a
+        process crash but need not survive a power failure, so write them to the operating system
+        without an fsync.
         """
         ...
 
     async def sync_applied(self) -> None:
-        """Make durable what `note_applied` has written. Raise `OSError`."""
+        """Make the writes from `note_applied` durable. May raise `OSError`."""
         ...
 
     async def close(self) -> None:

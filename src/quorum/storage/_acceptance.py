@@ -1,7 +1,7 @@
-"""The file with which `quorum accept` tells a server to trust its state.
+"""The marker file that `quorum accept` writes to tell a server to trust its state.
 
-It is a copy of the `AppliedRecord`. So it says which case the operator has seen, and has no effect
-once the server has gone on.
+The file is a copy of the `AppliedRecord`, so it identifies the incident that the operator saw and
+has no effect once the server has moved on.
 """
 
 from __future__ import annotations

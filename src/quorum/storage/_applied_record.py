@@ -1,12 +1,13 @@
-"""The record of what a server has applied, with which it checks its replay after a crash. No I/O.
+"""The format of the applied record, which a server uses to verify its replay after a crash.
 
     progress   length u32 · CRC-32 u32 · term u64 · led term u64 · outvoted u8 · digests
                length u32 · CRC-32 u32 · agreed index u64; one sector in all
     code       length u32 · CRC-32 u32 · JSON: the server ID, the code's identity, a difference
 
-The progress is overwritten before each answer, and synced a little later. So it survives a crash of
-the process, but a power cut may lose its end. The code is written and synced once for each start.
-If the record is missing or damaged, the server simply cannot check its replay.
+The progress section is overwritten before each response and synced shortly afterwards, so it
+survives a process crash, but a power failure may lose the latest updates. The code section is
+written and synced once per start. If the record is missing or corrupt, the server simply cannot
+verify its replay. This module does no I/O.
 """
 
 from __future__ import annotations

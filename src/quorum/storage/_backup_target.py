@@ -1,7 +1,7 @@
-"""Keeps a new backup from replacing that of another cluster, which may be its data's last copy.
+"""Stops a backup from overwriting another cluster's, which may be the last copy of its data.
 
-A backup is a snapshot file. The registry of release 0.5 had a format of its own, and a nightly job
-may find such a file under its name, so this module reads the headers of both.
+A backup is a snapshot file. In release 0.5 the registry had its own format, and a nightly job may
+find such a file at its target path, so this module reads the headers of both.
 """
 
 from __future__ import annotations

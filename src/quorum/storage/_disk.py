@@ -1,6 +1,6 @@
 """The file operations that a journal needs, as a protocol, so that tests can inject faults.
 
-`RealDisk` uses the operating system. The `FaultyDisk` of our tests loses data that was not synced,
+`RealDisk` uses the operating system. The `FaultyDisk` in our tests loses data that was not synced,
 tears writes and fails on demand. All calls block, and any of them may raise OSError.
 """
 

@@ -1,7 +1,7 @@
-"""The file with which `quorum init` tells a server to found a cluster.
+"""The marker file that `quorum init` writes to tell a server to bootstrap a cluster.
 
-It is in the data directory, and the next start uses it up. So a server that loses its disk does
-not found a second cluster, although its settings are the same.
+The file lives in the data directory and is consumed by the next start. A server that loses its disk
+therefore does not bootstrap a second cluster, even though its settings are unchanged.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ INIT_FILE: Final = "found-a-cluster"
 
 
 def init(directory: str | Path) -> None:
-    """Let the next server that starts in this directory found a new cluster, alone.
+    """Make the next server started in this directory bootstrap a new single-server cluster.
 
-    Call this once in a cluster's life, on one machine, as the server's user. Never call it at each
-    start, because a lost disk would then lead to a second cluster. The other servers use `join`.
+    Call this once per cluster, on one machine, as the user that runs the server. Never call it on
+    every start: losing the disk would then create a second cluster. The other servers use `join`.
 
     Raises:
-        AlreadyFounded: the directory belongs to a cluster already; nothing was changed.
+        AlreadyFounded: the directory already belongs to a cluster; nothing was changed.
         ConfigError: the path is empty.
-        StorageError: a server is using the directory, or its journal is damaged.
-        OSError: the directory cannot be written.
+        StorageError: a server is using the directory, or its journal is corrupt.
+        OSError: the directory is not writable.
 
     """
     if directory == "":  # as from an unset variable; `Path` would take the working directory

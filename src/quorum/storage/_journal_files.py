@@ -4,14 +4,14 @@
     journal-0000000007       segments of the journal; see `quorum.storage._record_format`
     snapshot-<index>-<term>  see `quorum.storage._snapshot_file`
     applied                  checks the replay after a crash; see `quorum.storage._applied_record`
-    reserve                  zeros that keep room for a snapshot; see `quorum.storage._reserve`
+    reserve                  zeros that reserve space for a snapshot; see `quorum.storage._reserve`
     state/                   the files of a state machine on disk; see `quorum.lowlevel.OnDisk`
     found-a-cluster          left by `quorum init`; see `quorum.storage._founding`
     *.new                    unfinished files; each gets its final name when it is complete
-    before-recovery-1/       a copy that `quorum recover` has made; the server ignores it
+    before-recovery-1/       a copy made by `quorum recover`; the server ignores it
 
-Recovery reads everything before it changes anything, and can be interrupted and repeated. It then
-continues the last segment, so restarts need no space. A new segment begins when the last one is
+Recovery reads everything before it changes anything, and can be interrupted and rerun. It then
+appends to the last segment, so restarts need no space. A new segment begins when the last one is
 full, and when a snapshot has replaced the entries in it; segments and snapshots that the state no
 longer needs are deleted. So besides the log and the active snapshot, a directory holds at most
 

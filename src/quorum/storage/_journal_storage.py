@@ -1,11 +1,11 @@
-"""Disk storage that consists of a segmented journal and snapshot files.
+"""Disk storage consisting of a segmented journal and snapshot files.
 
-Each batch of `Persist`s is one record, one write and one sync, so term, vote, a truncation and new
-entries become durable together or not at all. `quorum.storage._journal_files` does this; here each
-call is given to a thread, so that a slow disk never blocks the event loop.
+Each batch of `Persist`s is one record, one write and one fsync, so term, vote, a truncation and new
+entries become durable atomically. `quorum.storage._journal_files` does the work; this module runs
+each call in a thread, so that a slow disk never blocks the event loop.
 
-After a failed write or sync the storage refuses all further calls: Linux may have dropped the data,
-and a second sync would report success (Rebello et al., ATC 2020). A restart recovers.
+After a failed write or fsync, the storage rejects all further calls: Linux may have dropped the
+data, and a second fsync would report success (Rebello et al., ATC 2020). A restart recovers.
 """
 
 from __future__ import annotations
@@ -129,10 +129,10 @@ class JournalIncoming:
 
 
 class JournalStorage:
-    """Keeps a server's state in a directory. Use one object for one run: load, ..., close.
+    """Stores a server's state in a directory. Each instance is used once, from load to close.
 
-    Errors are `StorageError`s and final, except `DiskFull`, `SnapshotFailed` and those of
-    `open_snapshot`.
+    Failures raise `StorageError`. They are fatal, except for `DiskFull`, `SnapshotFailed` and
+    errors from `open_snapshot`.
     """
 
     def __init__(
@@ -152,20 +152,22 @@ class JournalStorage:
         """Prepare to use a directory; nothing is changed before `load`.
 
         Args:
-            directory: it belongs to this server alone, and is created if needed.
+            directory: this server's exclusive data directory, created if necessary.
             node: the server's name.
             cluster: the cluster's name.
-            members: the members to bootstrap the cluster with. They are used only if the directory
-                is empty. Later other names are refused, or, once the members have been changed,
-                ignored with a warning. Leave them out, or empty, on a server that
-                will be added to a running cluster.
-            sync: False makes writes faster, and a power cut may then lose or damage the journal.
-            segment_bytes: the journal begins a new file after so many bytes.
-            fill_bytes: disk space that is reserved for the log at a time. Four times as much, and
-                the size of a snapshot, are kept for compacting the log when the disk is full.
+            members: the members to bootstrap the cluster with, used only if the directory is empty.
+                On later starts, different names are rejected or, once the membership has changed,
+                ignored with a warning. Omit this, or leave it empty, on a server that will be added
+                to a running cluster.
+            sync: False skips fsync. Writes are faster, but a power failure may lose or corrupt the
+                journal.
+            segment_bytes: the size at which the journal starts a new segment file.
+            fill_bytes: how much disk space to preallocate for the log at a time. Four times this
+                amount, plus the size of a snapshot, is reserved for compaction on a full disk.
             disk: a simulated disk, for tests.
             in_thread: False makes all calls block the event loop, for tests with a simulated disk.
-            random: draws the server ID of an empty directory; None: the operating system does.
+            random: generates the server ID for an empty directory. Defaults to the operating
+                system's random source.
 
         Raises:
             ConfigError: the path is empty, or the members do not include this server.
@@ -187,7 +189,7 @@ class JournalStorage:
         self.report: Report | None = None
         self.node, self.cluster = node, cluster
         self.state_directory = layout.directory / STATE_FOLDER if disk is None else None
-        """The folder for a state machine that is `OnDisk`; None on a simulated disk."""
+        """The directory for an `OnDisk` state machine; None on a simulated disk."""
         self._layout = layout
         disk = disk if disk is not None else RealDisk()
         self._files = JournalFiles(layout, outline, disk, founding=members)
@@ -209,9 +211,10 @@ class JournalStorage:
         return self._files.reserve.is_needed
 
     async def load(self) -> Recovered:
-        """See `Storage.load`.
+        """Lock the directory and recover its durable state; see `Storage.load`.
 
-        Also raises `WrongDirectory`, `UnsupportedFormat`, and StorageError if it is in use.
+        Also raises `WrongDirectory`, `UnsupportedFormat`, or `StorageError` if the directory is in
+        use.
         """
         recovered, self.report = await self._call(self._files.load)
         self._closed = ""
@@ -229,7 +232,7 @@ class JournalStorage:
         return recovered
 
     def persist_nowait(self, order: Persist) -> bool:
-        """See `Storage.persist_nowait`: it waits for writes that are expected to be short."""
+        """See `Storage.persist_nowait`. Blocks only for writes that are expected to be fast."""
         if self._jobs or self._started is not None:
             return False
         self._check_open()
@@ -301,7 +304,7 @@ class JournalStorage:
         await self._call_aside(partial(self._files.save_applied, record))
 
     def note_applied(self, beginning: bytes) -> None:
-        """See `Storage.note_applied`. It only copies to the system's page cache."""
+        """See `Storage.note_applied`. Writes only to the page cache."""
         self._files.note_applied(beginning)
 
     async def sync_applied(self) -> None:

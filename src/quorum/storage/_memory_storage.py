@@ -1,7 +1,7 @@
-"""A storage in memory: for tests, simulations and clusters whose data may be lost.
+"""In-memory storage for tests, simulations and clusters that can afford to lose their data.
 
-To close and load the same object again is a restart. When the process ends, the state is lost; the
-server can come back with a new object, and the others send it the state.
+Closing and reloading the same object simulates a restart. The state is lost when the process exits,
+but the server can rejoin with a new object and receive the state from its peers.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class MemoryIncoming:
 
 
 class MemoryStorage:
-    """Stores a server's state in memory; all of it counts as durable at once."""
+    """Stores a server's state in memory, treating every write as immediately durable."""
 
     state_directory: Path | None = None
     """See `Storage.state_directory`."""
@@ -76,11 +76,11 @@ class MemoryStorage:
     """See `Storage.is_full`."""
 
     def __init__(self, *, members: Members | None = None, random: Random | None = None) -> None:
-        """Make an empty storage.
+        """Create an empty storage.
 
-        `members` are the members to bootstrap the cluster with. Leave them out on a server that
-        will be added to a running cluster. `random` draws the server ID; by default the operating
-        system does.
+        `members` are the members to bootstrap the cluster with. Omit them on a server that will be
+        added to a running cluster. `random` generates the server ID, and defaults to the operating
+        system's random source.
         """
         self._replay = Replay(Outline(mark=first_mark(members), server_id=new_server_id(random)))
         self._snapshots: dict[tuple[Index, Term], bytes] = {}
@@ -91,7 +91,7 @@ class MemoryStorage:
         return self._replay.recovered()
 
     def persist_nowait(self, order: Persist) -> bool:
-        """See `Storage.persist_nowait`: nothing here takes long."""
+        """See `Storage.persist_nowait`. In-memory writes always complete immediately."""
         self._persist(order)
         return True
 
@@ -101,7 +101,7 @@ class MemoryStorage:
             self._persist(order)
 
     async def save_snapshot(self, mark: SnapshotMark, data: SnapshotData) -> None:
-        """See `Storage.save_snapshot`; here all of it is in memory."""
+        """See `Storage.save_snapshot`. The whole snapshot is held in memory."""
         whole = data if isinstance(data, bytes) else await trio.to_thread.run_sync(b"".join, data)
         self._keep(mark, whole)
 

@@ -5,14 +5,14 @@
     write      kind u8 · hard state · operations
     operation  kind u8 · length u32 · entries (packed), or a mark, or a trim
     hard state term u64 · vote
-    founding   length u32 · the members that the cluster was founded with, as JSON
+    founding   length u32 · the members that the cluster was bootstrapped with, as JSON
     log        first u64 · base term u64 · last u64
     trim       first u64 · base term u64 · mark
 
 A segment opens with its owner and a summary of the state, so that the segments before it can be
 deleted when their entries are no longer needed. A write is everything that one `persist` was given:
 term, vote and entries in one record, so a crash leaves all of it or nothing. Names and votes are
-UTF-8 with their length before them (u16; 0xffff: none). All numbers are little-endian.
+length-prefixed UTF-8 (u16; 0xffff: none). All numbers are little-endian.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The format of a journal's records, and how to tell an interrupted write from damage. No I/O.
+"""The journal record format, and how to tell a torn write from corruption. No I/O.
 
 A journal is a chain of records over one or more files, called segments. Each record is written by
 one write and synced before the next one is written, so a crash can tear only the last record.
@@ -7,17 +7,17 @@ one write and synced before the next one is written, so a crash can tear only th
     body     see `quorum.storage._record_bodies`
     trailer  CRC-32 of header and body u32 · END byte
 
-`previous` is the CRC-32 in the trailer of the record before. A record that was left over from an
+`previous` is the CRC-32 in the trailer of the preceding record. A record that was left over from an
 earlier use, or that follows a lost record, does not continue the chain, even if its own checksum is
-correct. `file size` is the size that the file had on disk before the record was written, so a file
-that was cut later is noticed.
+correct. `file size` is the size that the file had on disk before the record was written, so later
+truncation is detected.
 
 All bytes after the last record are zero: the writer fills space with zeros before it uses it. So a
 torn write can be recognized: the file ends inside the record, its END byte is missing, or a whole
 disk sector of it is still zero. Such a record was never acknowledged, and recovery drops it. If the
 checksum of a record is wrong without any of these signs, or if anything other than zeros follows,
-then acknowledged data is damaged, and recovery must not drop anything (Alagappan et al., FAST
-2018). One case stays ambiguous: if the last record is damaged and one of its sectors contains only
+then acknowledged data is corrupt, and recovery must not drop anything (Alagappan et al., FAST
+2018). One case stays ambiguous: if the last record is corrupt and one of its sectors contains only
 zeros, recovery treats it as a torn write.
 """
 

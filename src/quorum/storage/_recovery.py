@@ -1,10 +1,11 @@
-"""Read a journal's segments: the state that they hold, or an error that names the damage. No I/O.
+"""Recovers the state from a journal's segments, or reports where they are corrupt. No I/O.
 
 Segments are read in order. The first record of a segment is its *opening*: it names the server that
 owns the journal, and repeats the state at the end of the previous segments. It also continues the
-chain of records, so a segment that is missing, has lost its end or belongs to another journal is
-noticed. A crash can have torn a write only in the last segment: for each other segment, the opening
-of the next one proves which record was its last. `SegmentWriter.resume` erases a torn write.
+chain of records, so a segment that is missing, is truncated or belongs to another journal is
+detected. A crash can have torn a write only in the last segment: for each other segment, the
+opening of the next one proves which record was its last. `SegmentWriter.resume` erases a torn
+write.
 """
 
 from __future__ import annotations

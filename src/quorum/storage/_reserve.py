@@ -1,4 +1,4 @@
-"""A file of zeros that keeps room for a snapshot, so that a full disk can still be compacted."""
+"""A zero-filled file that reserves space for a snapshot, so a full disk can still be compacted."""
 
 from __future__ import annotations
 

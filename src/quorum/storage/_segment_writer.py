@@ -1,9 +1,9 @@
-"""Append records to a segment of the journal, in space that was reserved for them.
+"""Appends records to preallocated space in a journal segment.
 
-Space is filled with zeros before it is used, for three reasons: a sync that does not change the
-file's size costs half as much as one that does, a torn write can be recognized, and
-on a full disk a server can still store its term and vote. So there is always some reserved space
-after the last record, and client commands cannot use the last part of it.
+Space is filled with zeros before it is used, for three reasons: an fsync that does not change the
+file's size costs half as much as one that does, a torn write can be recognized, and on a full disk
+a server can still store its term and vote. So there is always some reserved space after the last
+record, and client commands cannot use the last part of it.
 """
 
 from __future__ import annotations

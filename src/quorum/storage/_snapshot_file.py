@@ -1,13 +1,13 @@
-"""The format of a snapshot's file: its mark and its data, with checksums.
+"""The snapshot file format: a mark and the data, with checksums.
 
     magic 4 bytes · version u32 · mark length u32 · data length u64 · CRC-32 of the data u32 ·
     mark · CRC-32 of all bytes before u32 · data
 
 The data may be larger than memory, so it is written and read in chunks. Its size and checksum are
-known only at the end, so the header is written last. The size of the header is known before.
+known only at the end, so the header is written last. The header's own size is known in advance.
 
-The part before the data has this layout in every version of the format. So its checksum shows
-whether an unknown version number comes from another release, or from damage.
+The part before the data has this layout in every version of the format, so its checksum shows
+whether an unknown version number comes from another release or from corruption.
 
 Formats 3 and 4 have the same layout. Format 4 marks a backup whose state needs library version 2,
 so that quorumkit 0.6 refuses to restore it, instead of failing when the server starts.

@@ -1,8 +1,8 @@
 """A thread that runs blocking calls for trio tasks, in order.
 
 `trio.to_thread.run_sync` adds about 75 µs to each call. A thread that waits for calls adds only 30
-to 45 µs, which matters when a sync itself takes 50 µs. A caller that expects a short call can also
-block the event loop until the call ends, for a limited time; that adds only 10 to 20 µs.
+to 45 µs, which matters when the fsync itself takes 50 µs. A caller that expects a short call can
+also block the event loop until the call returns, for a limited time; that adds only 10 to 20 µs.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Tools to test applications, state machines, storages and links.
 
-`simulate` runs a state machine and its clients on real servers, under faults, in virtual time::
+`simulate` runs a state machine and its clients on real servers, with injected faults, in virtual
+time::
 
     from quorum.testing import simulate
 

@@ -1,4 +1,4 @@
-"""The client of a simulated cluster that each workload gets."""
+"""The simulated cluster's client, which is passed to each workload."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ PATIENCE: Final = 3
 
 
 class Client(Generic[M]):
-    """The argument of a workload of `simulate`.
+    """The client that `simulate` passes to a workload.
 
-    A workload may use everything in trio between its calls, except sockets, because time is
-    virtual.
+    Between calls, a workload may use any trio feature except sockets, which do not work in virtual
+    time.
     """
 
     def __init__(self, name: str, cluster: SimulatedCluster, history: History) -> None:
@@ -38,7 +38,7 @@ class Client(Generic[M]):
         self.random: Random = cluster.run.draw_random()
         """The only source of randomness for workloads, so that the seed determines the run."""
         self.notes: dict[Any, Any] = history.notes
-        """Values that all clients of this run share; empty at first, and a missing one is 0."""
+        """A dict shared by all clients in this run. It starts empty; missing keys read as 0."""
         self._cluster, self._history = cluster, history
         self._replica: Replica[M] | None = None
         self._next: NodeId | None = None
@@ -48,25 +48,25 @@ class Client(Generic[M]):
     def replica(self) -> Replica[M]:
         """The replicated object (see `open_replica`) at one server.
 
-        Each repetition of the workload runs in the process of a random server, and is cancelled
-        when that crashes.
+        Each iteration of the workload runs in a random server's simulated process, and is cancelled
+        if that server crashes.
         """
         if self._replica is None:
             raise TypeError("a `StateMachine` has no replica: use `client.propose` and `read`")
         return self._replica
 
     async def propose(self, command: bytes) -> Any:
-        """Try once to have a command applied, with the result and the errors of `Server.propose`.
+        """Propose a command without retrying. Returns and raises like `Server.propose`.
 
-        It asks the server that seems to lead. `Indeterminate` may also mean that there was no
-        answer in time. This method can be given to `open_session`.
+        The command goes to the presumed leader. `Indeterminate` may also mean that the request
+        timed out. You can pass this method to `open_session`.
         """
         unanswered = Indeterminate("there was no answer in time")
         async with self._asking(unanswered) as server:
             return await server.propose(command)
 
     async def read(self, look: Callable[[M], T], *, lease: bool = False, max_age: float = 0.0) -> T:
-        """Pass a read barrier at a server, and return the result of `look` for the machine there.
+        """Wait for a read barrier on one server, then return `look` of its state machine.
 
         The result is copied. See `Server.read_barrier` for `lease`, `max_age` and the errors.
         """
@@ -84,9 +84,9 @@ class Client(Generic[M]):
     async def put(self, key: Hashable, value: Hashable, call: Awaitable[T]) -> T:
         """Await a call that stores a value under a key, and record it in the history.
 
-        The run fails if the history is not linearizable: if no order of the calls, each at one
-        moment between its start and its end, explains the values that `get` returned. Keys hold
-        None at first. Record either all accesses to a key or none.
+        The run fails if the history is not linearizable, that is, if no ordering of the calls, each
+        taking effect at one instant between its start and end, explains the values that `get`
+        returned. Keys initially hold None. Record either every access to a key or none.
         """
         return await self._history.put(self.name, key, value, call)
 

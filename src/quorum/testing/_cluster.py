@@ -1,4 +1,4 @@
-"""Runs real servers in one process, for tests of applications that stop and disconnect them.
+"""Runs real servers in one process, so that application tests can stop and partition them.
 
     async def test_my_application(autojump_clock):
         async with open_cluster(Counter) as cluster:
@@ -7,9 +7,9 @@
             await cluster.stop(leader.id)
             await (await cluster.leader()).propose(b"2")
 
-These are the servers of `open_server`, connected by a `MemoryNetwork`. With trio's `MockClock`
-(pytest-trio: `autojump_clock`) their timeouts take no time. Use `simulate` to find faults that
-happen once in a thousand runs.
+These are ordinary `open_server` servers, connected by a `MemoryNetwork`. With trio's `MockClock`
+(pytest-trio: `autojump_clock`) their timeouts take no time. Use `simulate` to find bugs that appear
+once in a thousand runs.
 """
 
 from __future__ import annotations
@@ -47,36 +47,36 @@ COMPARISON_TIMEOUTS = 6
 
 @define
 class Cluster(Generic[M]):
-    """Servers that can be started and stopped one by one. Made by `open_cluster`."""
+    """A test cluster whose servers start and stop individually. Created by `open_cluster`."""
 
     nursery: trio.Nursery
     make_machine: Callable[[], M]
     members: Members
-    """The members with which the cluster is bootstrapped."""
+    """The cluster's initial members."""
     config: Config = field(factory=Config)
     network: MemoryNetwork = field(factory=MemoryNetwork)
-    """The network of the servers, which can be slow, lossy or disconnected."""
+    """The simulated network, which can add latency, loss and partitions."""
     make_storage: Callable[[NodeId], Storage] | None = None
-    """Makes the storage for each start of a server; None: one in memory, which it keeps."""
+    """Creates a server's storage on each start; None for in-memory storage that is retained."""
     make_link: Callable[[NodeId], Link] | None = None
-    """Makes the link for each start of a server; None: one of `network`."""
+    """Creates a server's link on each start; None to use `network`."""
     make_random: Callable[[NodeId], Random] = Random
-    """Makes the random numbers for each start of a server."""
+    """Creates a server's random number generator on each start."""
     servers: dict[NodeId, Server] = field(factory=dict)
     """The running servers, by name."""
     replicas: dict[NodeId, Replica[M]] = field(factory=dict)
-    """The replicas of the running servers, if `make_machine` makes an object with commands."""
+    """The running servers' replicas, if `make_machine` returns a replicated object."""
     machines: dict[NodeId, M] = field(factory=dict)
-    """The state machine, or object with commands, of each server's latest start."""
+    """The state machine or replicated object from each server's latest start."""
     storages: dict[NodeId, Storage] = field(factory=dict)
     links: dict[NodeId, Link] = field(factory=dict)
     failure: Exception | None = None
-    """The error that ended the cluster."""
+    """The error that stopped the cluster, if any."""
     _scopes: dict[NodeId, trio.CancelScope] = field(factory=dict)
     _ended: dict[NodeId, trio.Event] = field(factory=dict)
 
     async def start(self, *names: NodeId, members: Members | None = None) -> None:
-        """Start these servers, or all founding ones. A restarted server keeps its storage.
+        """Start these servers, or all initial members. A restarted server keeps its storage.
 
         Start a server that will be added later with `members=Members()`.
         """
@@ -125,7 +125,7 @@ class Cluster(Generic[M]):
                 yield replica.server
 
     def failed(self, name: NodeId, error: Exception) -> None:
-        """Handle a server's error by ending the whole cluster. Subclasses may override this."""
+        """Handle a server's error by stopping the whole cluster. Subclasses may override this."""
         del name
         self.failure = self.failure or error
         self.nursery.cancel_scope.cancel()
@@ -140,7 +140,7 @@ class Cluster(Generic[M]):
         await self._ended[name].wait()
 
     async def leader(self, *, among: Sequence[NodeId] = ()) -> Server:
-        """Wait until one of these servers, or of all running ones, leads and accepts commands."""
+        """Wait for a leader that accepts commands, among these servers or all running ones."""
         while True:
             for name in among or tuple(self.servers):
                 server = self.servers[name]
@@ -155,7 +155,7 @@ class Cluster(Generic[M]):
     async def settle(self) -> list[M]:
         """Wait until all running servers have applied the same entries; return their machines.
 
-        Objects with commands are copied.
+        Replicated objects are returned as copies.
         """
         while len({server.applied_index for server in self.servers.values()}) > 1:  # noqa: ASYNC110
             await trio.sleep(LOOK_SECONDS)
@@ -191,12 +191,14 @@ async def open_cluster(
     config: Config = Config(),  # noqa: B008 - a frozen value
     network: MemoryNetwork | None = None,
 ) -> AsyncIterator[Cluster[M]]:
-    """Run servers with these names for as long as the `async with` block.
+    """Run servers with these names for the duration of the `async with` block.
 
-    `machine` makes an empty state machine for each start of a server, or a new object with
-    commands. With the latter there are `Cluster.replicas`, and all states are compared after each
-    command: if they differ at the end, the block raises `MachineFailed`. `network` may be slow or
-    lossy from the beginning. A server that fails ends the block with its error.
+    `machine` is called on each server start to create an empty state machine or replicated object.
+    With a replicated object, `Cluster.replicas` is populated and the states are compared after
+    every command. If they differ on exit, the block raises `MachineFailed`.
+
+    Pass `network` to start with latency or loss. If a server fails, the block is cancelled and
+    raises its error.
     """
     problem: Exception | None = None
     async with trio.open_nursery() as nursery:

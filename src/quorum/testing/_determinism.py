@@ -48,14 +48,14 @@ def state_bytes(machine: StateMachine) -> bytes:
 def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -> None:
     """Raise `MachineFailed` if two processes apply the same commands with different results.
 
-    Sets of text have different orders in the two processes, and one of them restores a snapshot
-    before each command. The error names the first command after which they differ. This takes about
-    a second.
+    The two processes iterate over sets of strings in different orders, and one of them restores a
+    snapshot before each command. The error names the first command after which they diverge. The
+    check takes about a second.
 
     Args:
-        make: makes an empty state machine. Other processes must be able to import it: a class or a
-            function at the top of a module, or a `functools.partial` of one.
-        commands: applied in this order.
+        make: creates an empty state machine. It must be importable from another process: a
+            module-level class or function, or a `functools.partial` of one.
+        commands: the commands to apply, in order.
 
     """
     spawn = get_context("spawn")

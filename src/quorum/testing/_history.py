@@ -1,8 +1,8 @@
-"""The history of a simulated run: all values that clients put and got, and its check.
+"""Records the puts and gets of a simulated run, and checks that they are linearizable.
 
-A store is linearizable if each `put` and `get` seems to happen at one moment between its call and
-its return. `quorum.testing._linearizability` searches for such an order. This module
-models keys that hold the value that was put last, and describes a history without such an order.
+A store is linearizable if each `put` and `get` appears to take effect at one instant between its
+call and its return. `quorum.testing._linearizability` searches for such an order. This module
+models each key as a register, and explains any history that has no such an order.
 
 Calls and returns are ordered by sequence numbers, not by their times: virtual time stands still
 while a client computes, so its write and its next read may have the same time.

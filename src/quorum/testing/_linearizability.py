@@ -1,10 +1,10 @@
 """A linearizability checker for client histories.
 
-The definition is Herlihy and Wing's: each operation must seem to happen at one moment between its
-call and its return. The search is Wing and Gong's with Lowe's memoization: pick an operation that
-no pending one must precede, apply it to the model, go on; remember every (set of operations done,
-state) that led nowhere. An operation whose outcome is unknown may happen at any time after its
-call, or never.
+The definition is Herlihy and Wing's: each operation must appear to take effect at one instant
+between its call and its return. The search is Wing and Gong's with Lowe's memoization: pick an
+operation that no pending one must precede, apply it to the model, and continue; remember every (set
+of operations done, state) that led nowhere. An operation whose outcome is unknown may happen at any
+time after its call, or never.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks that each implementation of `Link` must pass.
+"""Conformance checks for `Link` implementations.
 
 Run them for your own transport like this::
 
@@ -6,12 +6,12 @@ Run them for your own transport like this::
     async def test_my_links(check: LinkCheck) -> None:
         await check(lambda name: MyLinks(name))
 
-The argument of a check makes the link of the server with this name. If it is called again, the
-server has restarted. The checks exchange the addresses of links that have an `address` while they
-run (`Link.learn`); others must find each other by themselves.
+Each check takes a factory that creates the link for a named server. A second call with the same
+name represents a restart. If running links have an `address`, the checks exchange the addresses
+through `Link.learn`; otherwise the links must discover each other.
 
-If your servers have a `Config` of their own, pass it as the second argument. The checks then send
-messages of its sizes, and wait for up to 60 of its election timeouts.
+If your servers use a custom `Config`, pass it as the second argument. The checks then use its
+message sizes and wait for up to 60 of its election timeouts.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ MARK = SnapshotMark(7, 3, 20, Members(voters=("ann", "bob")))
 
 
 class LinkCheck(Protocol):
-    """An async function that tests one rule of `Link`, and raises if it is broken."""
+    """An async function that checks one rule of the `Link` contract and raises on violation."""
 
     __name__: str
 

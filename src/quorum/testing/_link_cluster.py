@@ -16,7 +16,7 @@ from quorum.net._link import Link
 from quorum.testing._cluster import Cluster
 
 LinkFactory: TypeAlias = Callable[[NodeId], Link]
-"""A function that makes the link of the named server."""
+"""A function that creates the link for the named server."""
 
 PATIENCE_TIMEOUTS = 60
 """Election timeouts after which an expected event counts as missing."""

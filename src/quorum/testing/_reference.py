@@ -1,7 +1,7 @@
 """Compares the replicas of a simulated run with a machine that applies each command once.
 
-That machine, the reference, never restarts and never restores a snapshot. It gets each entry when
-the first server has applied it, and one entry at a time, while servers get runs of any length.
+That machine, the reference, never restarts and never restores a snapshot. It receives each entry
+individually, as soon as any server has applied it, whereas the servers receive runs of any length.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The servers of a simulated run: those of `open_cluster`, with faults and an observer."""
+"""The servers of a simulated run: `open_cluster` plus fault injection and an observer."""
 
 from __future__ import annotations
 

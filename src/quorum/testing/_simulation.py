@@ -1,4 +1,4 @@
-"""`simulate`: runs a state machine and its clients on real servers, under faults from a seed."""
+"""`simulate`: runs a state machine and its clients on real servers, with seeded faults."""
 
 from __future__ import annotations
 
@@ -62,38 +62,39 @@ def simulate(
     clients: int = 3,
     config: Config = CONFIG,
 ) -> Counter[str]:
-    """Run a state machine and its clients on servers that crash, and are partitioned.
+    """Test a state machine and its clients under simulated crashes and network partitions.
 
-    The servers are those of production, on a network in memory and in virtual time. Every replica
-    must give the same results, and reach the same states, as a state machine that is fed each
-    command once. After the faults all servers must catch up. A seed determines its whole run, as
-    long as machine and workload use no clock, no randomness of their own, and no order of sets.
+    The simulation runs the production server code on an in-memory network, in virtual time. Every
+    replica must return the same results and reach the same states as a reference state machine that
+    applies each command once. When the faults stop, all servers must catch up. Each run is
+    deterministic for its seed, provided that the state machine and workload do not depend on real
+    clocks, their own randomness or set order.
 
     Args:
-        machine: makes an empty `StateMachine`, or a new object with commands (see `open_replica`);
-            called for every start of a server.
-        workload: one round of the work of a client, which is repeated. It raises (`assert`) if a
-            result is impossible. `ProposalError`, `SessionExpired`, `Stopped`, `LeaseLost` and
-            `trio.TooSlowError` only end one repetition, also if they come from a nursery.
+        machine: creates an empty `StateMachine` or a new replicated object (see `open_replica`).
+            Called on every server start.
+        workload: one iteration of a client's work, run repeatedly. It should raise (`assert`) on an
+            impossible result. `ProposalError`, `SessionExpired`, `Stopped`, `LeaseLost` and
+            `trio.TooSlowError` only abort the current iteration, even when raised from a nursery.
         invariant: called with the machine or the object after every command and every restored
             snapshot; raises or returns False if the state is impossible.
         outcome: called at the end of each run with the machines or objects of all servers, and the
-            notes of the clients (`Client.notes`); raises or returns False if they are wrong.
-        seeds: one run each. `SIMULATE_SEED` in the environment replaces them.
-        seconds: virtual seconds of faults in each run; None: 20 election timeouts. If anything in
-            the state expires, give several times its time to live.
+            clients' notes (`Client.notes`); raises or returns False if they are wrong.
+        seeds: the seeds, one per run. The `SIMULATE_SEED` environment variable overrides them.
+        seconds: the duration of fault injection per run, in virtual seconds. Defaults to 20
+            election timeouts. If anything in the state expires, use several times its TTL.
         servers: the number of servers.
         clients: the number of clients.
-        config: the settings of the servers, except that snapshots are always frequent.
+        config: the server settings. Snapshots are frequent regardless.
 
     Returns:
-        The numbers of `runs`; of `completed`, `interrupted` and `unfinished` workloads; of
-        `crashes`, `restarts`, `partitions`, `losses` and `repairs` of the network; of successful
-        `commands`, and of `restores`.
+        Counts of `runs`; `completed`, `interrupted` and `unfinished` workloads; server `crashes`
+        and `restarts`; network `partitions`, `losses` and `repairs`; successful `commands`; and
+        snapshot `restores`.
 
     Raises:
-        SimulationFailed: the run of a seed failed, and no further one was begun; or no workload
-            was completed in any run.
+        SimulationFailed: a run failed (the remaining seeds are skipped), or no workload completed
+            in any run.
         ConfigError: no server could run this machine.
 
     """

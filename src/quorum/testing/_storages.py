@@ -1,13 +1,13 @@
-"""Checks that any `Storage` must pass.
+"""Conformance checks for `Storage` implementations.
 
-Run the checks on a storage of your own like this::
+Run them against your own storage like this::
 
     @pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
     async def test_my_storage(check: StorageCheck, tmp_path: Path) -> None:
         await check(lambda: MyStorage(tmp_path))
 
-Each call of the function that a check is given is a restart: it returns a storage over the same
-place, which the check loads, uses and closes.
+Each check takes a factory, and each call to the factory represents a restart. It must return a
+storage backed by the same data, which the check loads, uses and closes.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from quorum.errors import StorageError
 from quorum.storage import SPARE_SNAPSHOTS_MAX, Storage, check_complete
 
 StorageFactory: TypeAlias = Callable[[], Storage]
-"""A function that makes a storage; all that it makes have the same data, as after a restart."""
+"""A function that creates a storage backed by the same data each time, as after a restart."""
 
 StorageCheck: TypeAlias = Callable[[StorageFactory], Awaitable[None]]
-"""An async function that tests one rule of `Storage`, and raises if it is broken."""
+"""An async function that checks one rule of the `Storage` contract and raises on violation."""
 
 
 def entries(first: Index, *terms: Term) -> Entries:

@@ -53,20 +53,20 @@ def check_upgrade(
 
         check_upgrade(v1.Shop, v2.Shop, [encode(v1.Shop.order, "pear")])
 
-    It compares the fields, commands, arguments and results of two classes, and lists each change
-    that a server would refuse for some stored data. Then both releases apply the commands. They
-    must give the same results and reach the same state, and each must restore the other's snapshot.
-    At last the new release migrates that state, and takes a snapshot of it.
+    The check compares the two classes' fields, commands, arguments and results, and lists every
+    change that could make a server reject stored data. Both releases then apply the commands. They
+    must return the same results, reach the same state, and be able to restore each other's
+    snapshots. Finally, the new release migrates that state and takes a snapshot of it.
 
-    A command whose effect has changed is found only if one of `commands` shows the change.
+    A change in a command's behaviour is detected only if one of `commands` exercises it.
 
     Args:
-        old: the class of the release that is running, or a function that makes an object of it. For
-            a `StateMachine` of your own only the commands can be checked.
-        new: the same for the release that is to be deployed.
+        old: the running release's class, or a function that returns an instance. For a custom
+            `StateMachine`, only the commands can be checked.
+        new: the class or function for the release to be deployed.
         commands: commands of the old release (see `quorum.lowlevel.encode`), applied in this order.
-        backup: a backup of the running cluster of a replicated object. The migrations are then
-            rehearsed on a copy of that state, too.
+        backup: a backup of the running replicated object. If given, the migrations are also
+            rehearsed on a copy of its state.
 
     """
     before, after = _machine(old), _machine(new)

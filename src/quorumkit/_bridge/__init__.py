@@ -1,13 +1,12 @@
-"""Lets threads and asyncio tasks call code that runs on trio, in a thread of its own.
+"""Lets threads and asyncio tasks call code that runs in a dedicated trio thread.
 
     thread or asyncio task -> callers -> portal -> the thread that runs trio
 
-All calls that were made since the trio thread last took calls are passed to it together, and their
-results return together. So a batch costs one wake-up of each thread, however many calls it
-contains.
+Queued calls are passed to the trio thread as a batch, and their results return as a batch. Each
+thread therefore wakes once per batch, however many calls it contains.
 
-The thread starts when the first context manager is opened and ends with the last one. Everything
-that a process opens shares it, whichever package it comes from. However the thread ends, all
-callers get a result or an error. `docs/contributing/design.md` explains why this is a thread, and
-not trio's guest mode.
+The thread starts when the first context manager is opened and exits when the last one is closed.
+Everything that a process opens shares it, whichever package it comes from. However the thread
+exits, all callers get a result or an error. `docs/contributing/design.md` explains why this is a
+thread rather than trio's guest mode.
 """

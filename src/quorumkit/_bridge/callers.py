@@ -27,9 +27,9 @@ MakeError: TypeAlias = Callable[[Ended], Exception]
 
 
 class Callers(ABC, Generic[W]):
-    """Threads, or tasks of asyncio, that wait for results from the trio thread.
+    """The threads or asyncio tasks that wait for results from the trio thread.
 
-    All results of one turn of the trio loop are handed over together.
+    Results from one turn of the trio loop are delivered as a batch.
     """
 
     def __init__(
@@ -37,9 +37,9 @@ class Callers(ABC, Generic[W]):
     ) -> None:
         """`managers` are the context managers that the caller's objects come from.
 
-        Python ends a context manager when nothing refers to it. This reference keeps the managers
-        open for as long as the program uses one of their objects, even if the program did not keep
-        the manager itself.
+        Python finalizes a context manager when nothing refers to it. This reference keeps the
+        managers open for as long as the program uses one of their objects, even if the program did
+        not keep the manager itself.
         """
         self.portal = portal
         self._make_error = make_error
@@ -264,12 +264,12 @@ S_co = TypeVar("S_co", covariant=True)
 
 
 class Facade(Generic[C, S_co]):
-    """Exposes an object of the trio thread to other threads or to asyncio."""
+    """Exposes an object in the trio thread to other threads or to asyncio."""
 
     def __init__(self, callers: C, inner: S_co) -> None:
         self.callers = callers
         self.inner = inner
-        """The object itself; only the trio thread may use it."""
+        """The wrapped object, which only the trio thread may use."""
 
 
 def as_async(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Awaitable[T]]:

@@ -1,4 +1,4 @@
-"""Callers that are tasks of an asyncio loop."""
+"""Calls into the trio thread from asyncio tasks."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _OWNER: ContextVar[object] = ContextVar("owner", default=None)
 
 
 class AsyncioCallers(Callers["asyncio.Future[Any]"]):
-    """Tasks of asyncio that wait for results. Those of the opening loop get them in batches."""
+    """asyncio tasks that wait for results. Delivery is batched for the opening event loop."""
 
     def __init__(
         self, portal: Portal, make_error: MakeError, managers: Sequence[object] = ()
@@ -76,7 +76,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             raise
 
     async def submit(self, call: Startable[T]) -> T:
-        """Like `run`, for a `Startable`. The calls of one turn go to the trio thread together."""
+        """Like `run`, for a `Startable`. Calls made in the same loop turn are batched."""
         if asyncio.get_running_loop() is not self.loop:
             return await AsyncioCallers(self.portal, self._make_error).submit(call)
         future: asyncio.Future[Maybe[T]] = self.loop.create_future()
@@ -119,7 +119,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             self._reply(future, Error(copy(refusal.error)))
 
     def enter(self, manager: AbstractAsyncContextManager[T]) -> AsyncioContext[T]:
-        """Keep a context manager of trio open for as long as the `async with` block."""
+        """Keep a trio context manager open for the duration of the `async with` block."""
         return AsyncioContext(self, manager)
 
     def _start(self, start: Start[T]) -> asyncio.Future[Maybe[T]]:
@@ -130,7 +130,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         return result
 
     async def run_to_end(self, function: Callable[[], Awaitable[T]]) -> T:
-        """Run an async function as a trio task. If this task is cancelled, still wait for it.
+        """Run an async function as a trio task, and wait for it even if this task is cancelled.
 
         The cancellation is then raised in place of the function's result or error.
         """
@@ -318,7 +318,7 @@ async def outlast(future: asyncio.Future[Any]) -> None:
 
 
 class AsyncioIterator(AsyncIterator[T]):
-    """Iterates in asyncio over an iterator of trio. A task that is cancelled misses no item."""
+    """Exposes a trio async iterator to asyncio. Cancellation never loses an item."""
 
     def __init__(self, callers: AsyncioCallers, iterator: AsyncIterator[T]) -> None:
         self._callers = callers
@@ -331,7 +331,7 @@ class AsyncioIterator(AsyncIterator[T]):
 
 
 class AsyncioWatch(AsyncioIterator[T]):
-    """Iterates over the results of a watch, which goes on after an outage."""
+    """An async iterator over a watch's results, which resumes after an outage."""
 
     def __init__(self, callers: AsyncioCallers, watch: Watching[T]) -> None:
         super().__init__(callers, watch)
@@ -339,7 +339,7 @@ class AsyncioWatch(AsyncioIterator[T]):
 
     @property
     def connected(self) -> bool:
-        """False during an outage, in which the last result may be out of date."""
+        """False during an outage, when the last result may be stale."""
         return self._watch.connected
 
 

@@ -1,4 +1,4 @@
-"""Callers that are threads: each call blocks until it has its result."""
+"""Blocking calls into the trio thread from other threads."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ _deadline = _Deadline()
 
 @contextmanager
 def fail_after(seconds: float) -> Iterator[None]:
-    """Let this thread's calls in the block raise `TimeoutError` when the time is over.
+    """Make this thread's calls in the block raise `TimeoutError` once `seconds` have elapsed.
 
-    A call that is given up is cancelled in the trio thread. The exit of a context manager is always
-    waited for.
+    A call that times out is cancelled in the trio thread. The timeout never interrupts a context
+    manager's exit.
     """
     outer = _deadline.at
     _deadline.at = min(outer, monotonic() + seconds)
@@ -90,9 +90,9 @@ def timed_out(*, writes: bool) -> TimeoutError:
 
 @contextmanager
 def within(seconds: float, manager: AbstractContextManager[T]) -> Iterator[T]:
-    """Enter a context manager, or raise `TimeoutError` if that takes longer.
+    """Enter a context manager, raising `TimeoutError` if that takes more than `seconds`.
 
-    Its block may take any time.
+    The timeout does not apply to the body of the block.
     """
     with ExitStack() as stack:
         with fail_after(seconds):
@@ -159,7 +159,7 @@ class ThreadCallers(Callers[Sleeper]):
 
     @contextmanager
     def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        """Keep a context manager of trio open for as long as the `with` block."""
+        """Keep a trio context manager open for the duration of the `with` block."""
         task = ContextTask(manager, self.portal)
         try:
             value = self.run(task.enter)
@@ -190,7 +190,7 @@ class ThreadCallers(Callers[Sleeper]):
 
 
 class ThreadIterator(Iterator[T]):
-    """Iterates in threads over an iterator of trio. A call that times out misses no item."""
+    """Exposes a trio async iterator to threads. A timeout never loses an item."""
 
     def __init__(self, callers: ThreadCallers, iterator: AsyncIterator[T]) -> None:
         self._callers = callers
@@ -206,7 +206,7 @@ class ThreadIterator(Iterator[T]):
 
 
 class ThreadWatch(ThreadIterator[T]):
-    """Iterates over the results of a watch, which goes on after an outage."""
+    """An iterator over a watch's results, which resumes after an outage."""
 
     def __init__(self, callers: ThreadCallers, watch: Watching[T]) -> None:
         super().__init__(callers, watch)
@@ -214,7 +214,7 @@ class ThreadWatch(ThreadIterator[T]):
 
     @property
     def connected(self) -> bool:
-        """False during an outage, in which the last result may be out of date."""
+        """False during an outage, when the last result may be stale."""
         return self._watch.connected
 
 

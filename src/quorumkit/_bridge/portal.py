@@ -51,9 +51,10 @@ class Cancellable(Protocol):
 
 
 class Ended(InterruptedRequest):
-    """A call failed because its context manager has ended, or is in another process.
+    """A call failed because its context manager has exited or belongs to another process.
 
-    `in_doubt` is True if the call had started and changes something: it may have taken effect.
+    `in_doubt` is True if the call was a write that had already started, and so may have taken
+    effect.
     """
 
 
@@ -84,15 +85,17 @@ class Portal:
         self.thread = get_ident()
         """The identifier of the thread that runs trio."""
         self.open_blocks: dict[trio.Event, trio.Event] = {}
-        """Context managers that other threads entered. Setting the first event makes one exit; the
-        second event is set when it has exited."""
+        """Context managers that other threads entered.
+
+        Setting the first event makes one exit; the second event is set when it has exited.
+        """
         self._token = trio.lowlevel.current_trio_token()
         self._calls: deque[tuple[Start[Any], Reply[Any]]] = deque()
         self._wakeup_pending = False
 
     @property
     def ended(self) -> bool:
-        """True if no further calls are started, or this is a forked process."""
+        """True if the portal accepts no more calls, or this is a forked process."""
         return self._ending or self.is_inherited
 
     @property
@@ -101,7 +104,7 @@ class Portal:
         return self._process != os.getpid()
 
     def post(self, start: Start[T], reply: Reply[T]) -> None:
-        """Queue a call until `flush`. `reply` gets its result or error in any case."""
+        """Queue a call until `flush`. `reply` always receives its result or error."""
         if self.is_inherited:
             raise Ended(
                 "this process was forked, and its context manager is in the parent process: open "
@@ -119,7 +122,7 @@ class Portal:
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function in the trio thread after everything that is ready to run there.
 
-        If that thread has ended, call it in this one.
+        If the trio thread has exited, the function runs in the current thread.
         """
         try:
             self._token.run_sync_soon(function)
@@ -129,24 +132,24 @@ class Portal:
             function()
 
     def cancel(self, scope: Cancellable) -> None:
-        """Cancel a scope in the trio thread, also if it is entered only later."""
+        """Cancel a scope in the trio thread, even if it has not been entered yet."""
         if not self.ended:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(scope.cancel)
 
     def end(self) -> None:
-        """Cancel all calls, and accept no more."""
+        """Cancel all calls and stop accepting new ones."""
         self.cancel(self.nursery.cancel_scope)
         self._ending = True
 
     def refuse(self, error: Ended, reply: Reply[Any]) -> None:
-        """Fail a call, but only once `close` has said why the portal ended."""
+        """Fail a call, deferring until `close` supplies the reason for the shutdown."""
         self._refused.append((error, reply))
         if self._ended:
             self.close(self._problem)
 
     def close(self, problem: Exception | None) -> None:
-        """Fail the refused calls. If an error has ended the portal, they name it as the cause."""
+        """Fail the refused calls, citing `problem` as the cause if there is one."""
         self._ended, self._problem = True, self._problem or problem
         while self._refused:
             try:
@@ -159,7 +162,7 @@ class Portal:
             reply(Error(error))
 
     async def exit_blocks(self) -> None:
-        """Exit all context managers that other threads left open, then end."""
+        """Exit all context managers that other threads left open, then shut down."""
         blocks = dict(self.open_blocks)
         for leave in blocks:
             leave.set()
@@ -189,7 +192,7 @@ async def with_portal(
 ) -> AsyncIterator[tuple[Portal, T]]:
     """Enter a context manager together with a portal for calls to its value.
 
-    On exit, the portal ends first, so no call reaches the value while it is being closed.
+    On exit, the portal shuts down first, so no call reaches the value while it is being closed.
     """
     portal, problem = Portal(), None
     try:

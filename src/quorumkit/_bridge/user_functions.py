@@ -1,7 +1,8 @@
-"""Calls in the other direction: from the trio thread to a function that the user has passed.
+"""Calls in the other direction: from the trio thread to user-supplied callbacks.
 
-Such a function, for example one that finds seeds, uses the user's own libraries. So it must run
-where the rest of the user's code runs: in the loop of asyncio, or in a thread that may block.
+A callback, such as one that discovers seeds, uses the application's own libraries. It must
+therefore run where the rest of the application does: in the asyncio event loop, or in a thread that
+may block.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ Adapt: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Awaitable[Any]]]
 
 
 class TaskCancelled(RuntimeError):
-    """asyncio has cancelled the task of a user's function, as `asyncio.run` does at its end."""
+    """asyncio cancelled the task running a user's function, as `asyncio.run` does on exit."""
 
 
 class UserLoop:
-    """The loop of asyncio that is running when this object is created."""
+    """The asyncio event loop that was running when this object was created."""
 
     def __init__(self, cleanup_seconds: float = CLEANUP_SECONDS_MAX) -> None:
         self._cleanup_seconds = cleanup_seconds
@@ -42,7 +43,7 @@ class UserLoop:
         self._context = copy_context()
 
     def adapt(self, function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-        """See `Adapt`. Each call is a task of this loop, and is cancelled with the trio task."""
+        """Wrap a function for trio. Each call is a task in this loop, cancelled with its caller."""
 
         @wraps(function)
         async def call(*args: object) -> Any:
@@ -88,15 +89,14 @@ async def _outcome_of(function: Callable[[], Any]) -> Maybe[Any]:
 
 
 def is_async(function: Callable[..., Any]) -> bool:
-    """Return whether a function is defined with `async def`, also behind a decorator."""
+    """Return whether a function is defined with `async def`, even behind a decorator."""
     return any(map(iscoroutinefunction, (function, unwrap(function), type(function).__call__)))
 
 
 def in_thread(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """See `Adapt`. A thread cannot be cancelled, so trio stops waiting for it instead.
+    """Wrap a function so that trio runs it in a thread, which is abandoned on cancellation.
 
-    A program of threads has no event loop that could run an async function, so such a function runs
-    on trio.
+    A threaded program has no event loop of its own, so async functions run on trio instead.
     """
     if is_async(function):
         return function

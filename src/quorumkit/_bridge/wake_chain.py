@@ -1,8 +1,7 @@
-"""Wakes threads that have their results, one after the other.
+"""Wakes waiting threads one at a time when their results are ready.
 
-Only one thread can hold the interpreter's lock (the GIL). If several threads were woken together,
-all but one would at once sleep again to wait for the GIL, and so would the trio thread. So each
-thread that wakes up wakes the next one.
+Only one thread can hold the GIL. If several were woken together, all but one would immediately
+block on it again, and so would the trio thread. Instead, each woken thread wakes the next.
 """
 
 from __future__ import annotations

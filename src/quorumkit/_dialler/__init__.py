@@ -1,7 +1,7 @@
-"""The one way in which all packages open TCP connections.
+"""The dialler that all packages use to open TCP connections.
 
-`policy` decides what is looked up and tried, and when. It does no I/O. Three small drivers carry
-its decisions out, each with a function `dial`: `on_trio`, `on_asyncio` and `on_threads`.
+`policy` is sans-IO, and decides what to resolve and try, and when. Three small drivers, `on_trio`,
+`on_asyncio` and `on_threads`, each provide a `dial` function that carries out its decisions.
 
     dialler = Dialler([("ann.shop", 7000), ("bob.shop", 7000)], seconds=2.0)
     while True:

@@ -5,8 +5,8 @@ connection to one IP address of a server, together with the caller's handshake. 
 because a frozen process, or a load balancer without a backend, still accepts connections. A *race*
 tries each address once, and ends with the first attempt that succeeds.
 
-A lookup does not count against the time for an attempt, and goes on when its race has ended. The
-last good answer is kept. So a slow name server delays only the first connection to a server, and
+A lookup does not count against an attempt's timeout, and continues after its race has finished. The
+last good answer is cached, so a slow name server delays only the first connection to a server, and
 later connections work even while the name server is down.
 """
 

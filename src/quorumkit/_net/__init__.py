@@ -1,1 +1,1 @@
-"""Addresses, listeners and streams, and what all protocols share."""
+"""Addresses, listeners, streams and other code shared by all protocols."""

@@ -1,4 +1,4 @@
-"""Addresses of the form `host:port`, as settings, configurations and handshakes have them."""
+"""`host:port` addresses, as used in settings, configurations and handshakes."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ port 70000 becomes 4464."""
 
 
 def parse_address(text: str) -> Address:
-    """Return host and port of `host:port`; an IPv6 host stands in brackets.
+    """Parse `host:port` into a host and a port. An IPv6 host must be in brackets.
 
     Raises:
-        ValueError: the text is something else; the message quotes it and says what is expected.
+        ValueError: the string is malformed. The message quotes it and shows the expected format.
 
     """
     host, colon, port = text.rpartition(":")
@@ -40,7 +40,7 @@ def parse_address(text: str) -> Address:
 
 
 def address_list(addresses: str | Iterable[T]) -> tuple[str | T, ...]:
-    """Return the items of a list of addresses. It, and each item, may be a text with commas."""
+    """Flatten a list of addresses. The list, or any item, may be a comma-separated string."""
     if isinstance(addresses, str):
         return tuple(filter(None, map(str.strip, addresses.split(","))))
     lists = (address_list(one) if isinstance(one, str) and one else (one,) for one in addresses)
@@ -81,5 +81,5 @@ def is_localhost(host: str) -> bool:
 
 
 def is_srv_name(text: str) -> bool:
-    """Return true for the name of DNS SRV records, such as `_gossip._tcp.example.org`."""
+    """Return whether this is a DNS SRV name, such as `_gossip._tcp.example.org`."""
     return text.startswith("_") and ":" not in text

@@ -1,4 +1,4 @@
-"""The text form of cluster IDs, which servers, agents and clients compare.
+"""The string form of cluster IDs, which servers, agents and clients compare.
 
 `quorum._core.extensions.lineage` explains it. Clients import this module instead of Raft.
 """

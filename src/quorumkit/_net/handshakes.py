@@ -1,4 +1,4 @@
-"""Limits the connections whose callers have proved nothing yet, without shutting others out."""
+"""Limits the number of unauthenticated connections without locking out legitimate peers."""
 
 from __future__ import annotations
 

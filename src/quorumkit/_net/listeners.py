@@ -1,4 +1,4 @@
-"""TCP listeners for one address of the machine, or for all of them."""
+"""TCP listeners for one local address or for all interfaces."""
 
 from __future__ import annotations
 
@@ -25,8 +25,7 @@ MAPPED: Final = "::ffff:"
 async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
     """Listen for TCP connections. Forked children do not keep the port.
 
-    `::` stands for all addresses of the machine. It includes IPv4, which trio's own function always
-    excludes.
+    `::` means all interfaces, including IPv4, which trio's own function always excludes.
     """
     host, port = address
     if host != ANY_IPV6:

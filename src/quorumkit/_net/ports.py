@@ -39,7 +39,7 @@ atexit.register(_next_ports.close)
 
 
 def free_ports(count: int) -> list[int]:
-    """Return free ports, which differ from those of recent calls, also in other processes.
+    """Return free ports that no recent call has returned, even in another process.
 
     Raises `OSError` if too few are left.
     """

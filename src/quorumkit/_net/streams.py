@@ -1,8 +1,9 @@
 """Streams with and without TLS, on which a small message costs no additional task.
 
-A server sends from plain functions, which cannot wait. `send_now` writes to the socket at once, and
-only the bytes that the kernel does not take need a task. `trio.SSLStream` has no such operation,
-which halved the rate of single calls. So `TlsStream` drives Python's `ssl.SSLObject` itself.
+A server sends from plain functions, which cannot wait. `send_now` writes to the socket immediately,
+and only the bytes that the kernel does not take need a task. `trio.SSLStream` has no such
+operation, which halved single-caller throughput. So `TlsStream` drives Python's `ssl.SSLObject`
+itself.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Options for decoding CBOR from the network in time and memory that are linear in its size."""
+"""Options for decoding untrusted CBOR in linear time and memory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STRICT: Final[dict[str, Any]] = {
     "allow_duplicate_keys": False,
     "strict_hashable_types": True,
 }
-"""Keyword arguments of `cbor2.loads`. Our protocols use nothing that they refuse."""
+"""Strict keyword arguments for `cbor2.loads`, which reject features our protocols never use."""
 
 BIGNUM_BYTES_MAX: Final = 512
 """The size limit of an integer, also within a decimal number."""

@@ -1,13 +1,13 @@
-"""Versions of protocols and of file formats.
+"""Protocol and file format versions.
 
-Each end of a connection offers a range in its greeting, and both use the highest version that is in
-both ranges. So that every release can read the offer of every other, the layout of a greeting never
-changes: a later release may only add fields at its end, and those are ignored here.
+Each end of a connection offers a version range in its handshake, and both use the highest version
+in common. The handshake layout never changes, so every release can read every other's offer. Later
+releases may only append fields, which this one ignores.
 
-A file of another version is refused with an error that says so. Otherwise an operator might think
-that it is damaged.
+A file with an unsupported version is rejected with a specific error, so that operators do not
+mistake it for corruption.
 
-`docs/contributing/compatibility.md` has the promise to users, and the steps to add a version.
+See `docs/contributing/compatibility.md` for the compatibility guarantees and how to add a version.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Draws the faults of a run, and repairs them at its end."""
+"""Injects random faults during a run and heals them at the end."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The run of one seed: its workloads, its counts, and its first failure."""
+"""One seeded run: its workloads, counters and first failure."""
 
 from __future__ import annotations
 

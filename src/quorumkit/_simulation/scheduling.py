@@ -1,6 +1,7 @@
-"""Makes trio schedule its tasks in an order that a seed determines, so that runs can be repeated.
+"""Makes trio's task scheduling deterministic for a given seed, so that runs are reproducible.
 
-trio has no public interface for this. The private names here are those that pytest-trio uses.
+trio has no public interface for this. The private names here are the same ones that pytest-trio
+uses.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Plays one run for each seed, and reports the first one that fails."""
+"""Executes one run per seed and reports the first failure."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ Play: TypeAlias = Callable[[Run], Awaitable[None]]
 
 
 class SimulationFailed(AssertionError):
-    """The run of a seed failed; the text describes the fault, and how to repeat the run."""
+    """A simulation run failed. The message describes the failure and how to reproduce it."""
 
 
 def run_seeds(

@@ -10,10 +10,10 @@ if TYPE_CHECKING:
 
 
 def pauses(first: float, longest: float, random: Random) -> Iterator[float]:
-    """Yield the seconds to wait before each further attempt, without end.
+    """Yield an endless sequence of retry delays, in seconds.
 
-    They double from `first` up to `longest`. Up to half of each is left out at random, so that
-    several clients do not try at the same moments.
+    The delay doubles from `first` up to `longest`. Random jitter shortens each by up to half, so
+    that clients do not retry in lockstep.
     """
     while True:
         yield first * random.uniform(0.5, 1.0)

@@ -12,10 +12,10 @@ from quorumkit._errors import first_error
 
 @asynccontextmanager
 async def background_tasks() -> AsyncIterator[trio.Nursery]:
-    """Open a nursery whose tasks are cancelled when the block ends.
+    """Open a nursery whose tasks are cancelled when the block exits.
 
-    Errors are raised as they are, not in a group, so that the caller can catch them: that of the
-    block, or the first one of a task, which cancels the block.
+    Errors propagate directly rather than in an exception group, so callers can catch them. The
+    error raised is either the block's own or the first task failure, which cancels the block.
     """
     failure: Exception | None = None
     try:

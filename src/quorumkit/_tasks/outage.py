@@ -1,4 +1,4 @@
-"""Decides when an endless retry loop logs its failures: at first, then rarely, and at the end."""
+"""Rate-limits a retry loop's logging: the first failure, occasional reminders, and recovery."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ REASONS_MAX: Final = 4
 
 
 class Outage:
-    """The failures of one retry loop since its last success. The loop itself writes the lines.
+    """Tracks a retry loop's failures since its last success, and tells the loop when to log.
 
     Args:
-        patience: seconds for which failures are normal, as during an election, and not logged.
+        patience: seconds during which failures are expected, as in an election, and not logged.
 
     """
 
@@ -26,7 +26,7 @@ class Outage:
         self._reasons: set[str] = set()
 
     def failed(self, reason: str, now: float) -> bool:
-        """Note a failure; return true if it should be logged."""
+        """Record a failure and return whether to log it."""
         if self._began is None:
             self._began = now
         if now - self._began < self._patience:
@@ -40,7 +40,7 @@ class Outage:
         return True
 
     def ended(self) -> bool:
-        """Note a success; return true if the recovery should be logged, because a failure was."""
+        """Record a success. Return whether to log the recovery, because a failure was logged."""
         was_logged = bool(self._reasons)
         self._began = None
         self._reasons.clear()

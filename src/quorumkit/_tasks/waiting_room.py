@@ -1,4 +1,4 @@
-"""Lets a server fail all requests that wait for a change, when it may never see that change."""
+"""Lets a server fail all requests that are waiting for a change that it may never see."""
 
 from __future__ import annotations
 

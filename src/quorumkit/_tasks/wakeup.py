@@ -1,4 +1,4 @@
-"""A signal for one task that waits often. A `trio.Event` would be allocated for each wait."""
+"""A reusable wake-up signal for one task, which avoids allocating a `trio.Event` per wait."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TLS contexts from certificate files that may change, and warnings before certificates expire."""
+"""TLS contexts from reloadable certificate files, and certificate expiry warnings."""
 
 from __future__ import annotations
 
@@ -84,13 +84,13 @@ class Expiry:
 
 
 class Certificates:
-    """The certificate that a program shows, and the authority that it trusts, for mutual TLS.
+    """A program's own certificate and its trusted certificate authority, for mutual TLS.
 
-    Without an authority, a server asks its clients for no certificates.
+    Without a certificate authority, a server does not request client certificates.
 
-    The files (PEM) are read when this object is made, and again before a handshake if they have
-    changed. So a renewed certificate is used for the next connection, without a restart. If the new
-    files do not fit each other yet, the old ones stay in use, and `on_error` gets the reason.
+    The PEM files are read on construction and reloaded before a handshake if they have changed, so
+    a renewed certificate takes effect on the next connection, without a restart. If the new files
+    do not match each other yet, the old ones stay in use and `on_error` is called with the reason.
 
     Raises:
         OSError, ValueError: the files cannot be used.
@@ -115,17 +115,17 @@ class Certificates:
         self.reload()
 
     def client_context(self) -> ssl.SSLContext:
-        """Return the context for connections that this program makes."""
+        """Return the SSL context for outgoing connections."""
         self._follow_changes()
         return self._client
 
     def server_context(self) -> ssl.SSLContext:
-        """Return the context for connections that this program accepts."""
+        """Return the SSL context for incoming connections."""
         self._follow_changes()
         return self._server
 
     def reload(self) -> None:
-        """Read the files now; after an error the old ones stay in use."""
+        """Reload the files now. On error, the previous certificates stay in use."""
         state = self._state()
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         server = self._context(ssl.PROTOCOL_TLS_SERVER)
@@ -138,15 +138,15 @@ class Certificates:
         self._client, self._server, self._used = client, server, state
 
     def expiries(self) -> tuple[Expiry, ...]:
-        """Return the expiry of the certificate and of the authority that are in use."""
+        """Return when the current certificate and certificate authority expire."""
         self._follow_changes()
         return self._expiries
 
     def inspect_own(self) -> tuple[tuple[str, ...], datetime]:
         """Return the names in our own certificate (see `certificate_names`), and when it expires.
 
-        The certificate is presented to ourselves, so `ssl.SSLError` is raised if others would not
-        accept it: it has expired, or another authority has signed it.
+        This performs a handshake with ourselves, so it raises `ssl.SSLError` if peers would reject
+        the certificate because it has expired or was signed by a different authority.
         """
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = self._client.wrap_bio(to_client, to_server)
@@ -200,10 +200,10 @@ class CertificateWarning:
 
 
 class CertificateExpiry:
-    """Watches the certificates that a server or an agent uses, for its log and its metrics.
+    """Monitors the expiry of a server's or agent's certificates, for logs and metrics.
 
-    An expired certificate closes no connection. So a cluster seems healthy until a member restarts,
-    and then cannot reach any other.
+    Expiry does not close existing connections, so a cluster looks healthy until a member restarts
+    and cannot reach its peers.
     """
 
     def __init__(self, name: str, wall_clock: Callable[[], float] = time.time) -> None:
@@ -216,7 +216,7 @@ class CertificateExpiry:
         self._watched[protocol] = certificates
 
     def warnings(self) -> list[CertificateWarning]:
-        """Return the warnings that apply now, the most urgent one first."""
+        """Return the current warnings, most urgent first."""
         now, found = self._wall_clock(), []
         for protocol, one in sorted(self._expiries(), key=lambda pair: pair[1].time):
             left = one.time.timestamp() - now
@@ -230,7 +230,7 @@ class CertificateExpiry:
         return found
 
     async def run(self, log: Callable[[int, str], object]) -> None:
-        """Pass the level and the text of each warning to `log` when it begins, and once a day."""
+        """Call `log` with each warning's level and message when it first applies, then daily."""
         logged: dict[CertificateWarning, float] = {}
         while True:
             now = trio.current_time()

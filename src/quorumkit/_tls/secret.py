@@ -1,7 +1,7 @@
-"""The secret that closes a cluster to strangers: its format, and where it comes from.
+"""The format and sources of the shared secret that authenticates a cluster's peers.
 
-While a secret is being replaced, its text has several lines. A process proves that it has the first
-one, and accepts all of them. `quorumkit._tls.secret_keys` derives the keys.
+During rotation, the value contains several secrets, one per line. A process authenticates with the
+first and accepts any of them. `quorumkit._tls.secret_keys` derives the keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Derives a certificate authority and gossip keys from a secret, with the library `cryptography`.
+"""Derives a certificate authority and gossip keys from a secret, using `cryptography`.
 
 All holders of a secret derive the same authority, and each signs a certificate for itself. Ordinary
 mutual TLS does the rest. Import this module only if there is a secret, because it needs an extra.

@@ -1,8 +1,9 @@
-"""TLS contexts that trust only the authorities that we load into them.
+"""TLS contexts that trust only the certificate authorities that we load into them.
 
-Libraries such as truststore and pip-system-certs replace `ssl.SSLContext` by a subclass that also
-trusts the system's authorities. That suits HTTPS, but it would open a cluster to each holder of a
-public or company certificate. So our contexts derive from the class of the standard library.
+Libraries such as truststore and pip-system-certs replace `ssl.SSLContext` with a subclass that also
+trusts the system's authorities. That suits HTTPS, but it would open a cluster to any holder of a
+public or corporate certificate. Our contexts therefore derive from the original standard library
+class.
 """
 
 from __future__ import annotations

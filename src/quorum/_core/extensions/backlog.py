@@ -1,7 +1,7 @@
-"""Limits the committed entries that wait for a slow state machine.
+"""Applies backpressure when committed entries queue up for a slow state machine.
 
-Above `unapplied_bytes_max` a leader refuses commands, and a follower ignores messages with
-entries as if they were lost. The leader sends them again, or later a snapshot.
+Above `unapplied_bytes_max`, a leader rejects commands and a follower drops messages that carry
+entries. The leader retransmits the entries, or eventually sends a snapshot.
 """
 
 from __future__ import annotations

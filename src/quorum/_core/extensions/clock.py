@@ -1,8 +1,8 @@
-"""Cluster time: the milliseconds with which a leader stamps its entries.
+"""Cluster time: the millisecond timestamps that a leader assigns to its entries.
 
-A deadline in cluster time means the same on every replica, whatever their own clocks say. Cluster
-time runs at the pace of the leader's clock (`State.stamp`), and stands still while there is no
-leader. It never runs faster than the leaders' clocks, so a lease never ends early.
+A deadline in cluster time means the same on every replica, regardless of local clocks. Cluster time
+advances at the rate of the leader's clock (`State.stamp`) and pauses while there is no leader. It
+never runs faster than the leaders' clocks, so a lease never expires early.
 
 A new leader continues from the latest time that it knows. If it knew only the stamp of its last
 entry, the cluster would lose all the time that has passed since that entry. So there are three more
@@ -11,12 +11,12 @@ sources:
 1. Each AppendEntries carries the leader's time, even if it is only a heartbeat.
 2. Each vote carries the voter's time, because a candidate that has restarted has forgotten its own.
 3. With `Tuning.stamp_interval`, an idle leader appends no-op entries, so that the time survives a
-   restart of all servers. The pauses between them double, to spare the disks. Only a command sets a
-   deadline, so the time that such a restart loses is at most about half of a deadline's length.
+   full cluster restart. The interval doubles each time to limit disk writes. Only commands set
+   deadlines, so such a restart loses at most about half of a deadline's duration.
 
 A server uses such a time only if it comes from the leader that appended the last entry of the
 server's log. The leader of another term may never have had that entry, and its clock may be far
-ahead of the entry's stamp. Continuing from that clock could end a lease early.
+ahead of the entry's stamp. Continuing from that clock could expire a lease early.
 """
 
 from __future__ import annotations

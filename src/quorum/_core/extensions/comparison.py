@@ -1,27 +1,30 @@
-"""Compares the states of the replicas, so that none differs silently.
+"""Compares the replicas' states to detect divergence.
 
-Raft gives all servers the same commands. Their states still differ if a command is not
-deterministic, or if something else changes the state. So each driver reports digests of its state
-(`quorum._trio.digest_taker`). The leader sends all digests that it knows, when there are new ones
-and once in each election timeout. Each follower answers with its own.
+Raft delivers the same commands to every server, but states can still diverge if a command is not
+deterministic or something else modifies the state. Each driver therefore reports digests of its
+state (`quorum._trio.digest_taker`). The leader broadcasts all known digests whenever there are new
+ones, and once per election timeout. Each follower replies with its own.
 
-Each server judges itself. The *jury* are the servers that answer the leader and are not outvoted.
+Each server judges its own state. The *jury* consists of the servers that respond to the leader and
+are not outvoted.
 
-1. The right state is that of a majority of the voters. Without one, it is the state that an
-   operator has chosen, or the only one in the jury.
-2. A server with another state is *outvoted*. It answers nothing (see `outvoted`), also after a
-   restart. It still votes and stores entries, so the cluster tolerates as many failures as before.
-3. It takes the leader's state once both have the same code (see `repair`), and answers again when a
-   comparison finds its state right.
-4. After a start or a repair, a server asks for a comparison, which the leader orders with an entry.
-   It is not ready before, so a rollout that waits for readiness stops at the first difference.
-5. An outvoted leader hands over to the jury. If that has no voter, an operator must choose a state.
-6. Any other difference is a *tie*, which replaces nothing. The tied servers are not ready, and
-   refuse linearizable reads. They send no snapshot, because a copy would count as a second vote.
-   The tie lasts, even across restarts, until a majority agrees or an operator chooses.
+1. The correct state is the one held by a majority of voters. Failing that, it is the state chosen
+   by an operator, or the only state in the jury.
+2. A server with a different state is *outvoted*. It serves no requests (see `outvoted`), even after
+   a restart. It still votes and stores entries, so failure tolerance is unaffected.
+3. An outvoted server adopts the leader's state once both run the same code (see `repair`), and
+   resumes serving when a comparison confirms its state.
+4. After startup or a repair, a server requests a comparison, which the leader triggers with a log
+   entry. The server is not ready until then, so a rollout that waits for readiness stops at the
+   first divergence.
+5. An outvoted leader transfers leadership to the jury. If the jury contains no voter, an operator
+   must choose a state.
+6. Any other divergence is a *tie*, and no state is replaced. Tied servers are not ready and reject
+   linearizable reads. They send no snapshot, because a copy would count as a second vote. The tie
+   lasts, even across restarts, until a majority agrees or an operator chooses.
 
-A rollout that does not wait for readiness gives the code of an outvoted server to further ones.
-The majority has already decided against that code, so these servers cause no tie.
+A rollout that ignores readiness deploys an outvoted server's code to more servers. The majority has
+already ruled against that code, so these servers do not cause a tie.
 """
 
 from __future__ import annotations

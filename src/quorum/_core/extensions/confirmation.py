@@ -1,12 +1,12 @@
-"""A round that only confirms leadership: step 3 of `reads` with the least work (thesis 6.4).
+"""Lightweight rounds that only confirm leadership: step 3 of `reads` (thesis 6.4).
 
 The thesis uses heartbeats for this step, but needs only one fact from them: after the read began, a
-majority was still in the leader's term. Terms never fall, and a newer leader needs the vote of one
-of these servers. So no newer leader existed when the read began.
+majority was still in the leader's term. Terms never decrease, and a newer leader needs the vote of
+one of these servers. So no newer leader existed when the read began.
 
-`ConfirmLeader` asks for just this fact. The follower compares terms, and changes nothing.
-Heartbeats go on as usual and are numbered in the same sequence of rounds. So if a `ConfirmLeader`
-or its reply is lost, the next heartbeat confirms the read.
+`ConfirmLeader` asks for just this fact. The follower compares terms and changes nothing. Heartbeats
+continue as usual and share the same round numbers, so if a `ConfirmLeader` or its reply is lost,
+the next heartbeat confirms the read.
 
 Such a round changes no term, role, log or commit index. If one of its events is alone in a step
 and no timer is due, there is nothing to replicate, persist or apply: the step is *short*. All other

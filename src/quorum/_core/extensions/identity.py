@@ -10,10 +10,9 @@ configuration holds both. Below, a "disk" is a data directory with its server ID
    leader opens its term with a configuration that has the cluster ID and the server IDs of the
    voters that have answered. It appends nothing else before this configuration is committed. So a
    log that holds more than configurations proves that the cluster was founded, and a server never
-   gives such a log up for that of another cluster.
+   replaces such a log with another cluster's.
 2. **Counting.** In a founded cluster a vote, an acknowledgement or a sign of life counts only if it
-   comes from the disk that the configuration names for this voter. The number of votes that make a
-   majority stays the same.
+   comes from the disk that the configuration names for this voter. The quorum size is unchanged.
 3. **Another disk under the same name.** When a voter has been silent for an election timeout, and
    another disk answers under its name, that disk receives the log like a learner. When it has
    caught up, the leader changes the configuration twice: first no disk counts for this voter, then
@@ -22,12 +21,12 @@ configuration holds both. Below, a "disk" is a data directory with its server ID
 4. **No second bootstrap.** A server with an empty log that hears from a founded cluster takes no
    part in the bootstrap of another one. It waits for the leader to send it the log. That alone is
    not enough: if a majority of the founding members have lost their disks, they could elect a
-   leader among themselves before they hear from anyone. The only founder of a cluster that has
-   grown since is such a majority. So the driver first searches for a cluster
+   leader among themselves before they hear from anyone. If the cluster grew from a single server,
+   that server alone is such a majority. The driver therefore searches for an existing cluster first
    (`quorum._trio.loop`).
-5. **Logs of different bootstraps never mix,** although they have the same indexes and terms. A
+5. **Logs from different bootstraps never mix,** even if they have the same indexes and terms. A
    server of a founded cluster follows only leaders whose logs have its cluster ID. Any other server
-   discards its log when its leader's log has another ID.
+   discards its log when its leader's log has a different ID.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""The ID of a recovered cluster: the ID of its bootstrap, and the index at which its log begins.
+"""The ID of a recovered cluster: its original ID plus the index at which its log begins.
 
-A cluster that was recovered from one survivor, or restored from a backup, may lack committed
-entries. So it is a new cluster with a new ID, and the old servers and the new ones refuse each
-other. Its log leaps to an index that the old cluster cannot have reached, so that nothing that is
-derived from an index, such as a session ID or a fencing token, is used twice.
+A cluster recovered from one survivor or restored from a backup may be missing committed entries. It
+therefore gets a new ID, and old and new servers reject each other. Its log skips ahead to an index
+that the old cluster cannot have reached, so values derived from an index, such as session IDs and
+fencing tokens, are never reused.
 
     5d41402abc4b2a76                a cluster as it was bootstrapped
     5d41402abc4b2a76-65ee3c1b2a400  the same data, recovered at the index 0x65ee3c1b2a400

@@ -1,7 +1,7 @@
 """Keeps the state of an outvoted or tied server from reaching readers or other servers.
 
-`comparison` finds out which servers these are, and this module has all that follows for their
-requests. `Raft` applies it around the rules of the paper, which know nothing of it.
+`comparison` identifies these servers, and this module handles the consequences for their requests.
+`Raft` wraps it around the rules of the paper, which are unaware of it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Readiness information: what this server has applied, whether its vote counts, and who answers.
+"""Readiness: what this server has applied, whether its vote counts, and which peers respond.
 
 No rule of Raft depends on it.
 """

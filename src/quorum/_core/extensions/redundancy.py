@@ -1,7 +1,7 @@
-"""The leader's warnings about a cluster that survives fewer failures than its operator expects.
+"""Makes the leader warn when failure tolerance is lower than the operator expects.
 
-Such a cluster answers all calls, so nobody would notice before the next failure. No rule of Raft
-depends on this module.
+A degraded cluster still serves every call, so nobody would notice until the next failure. No rule
+of Raft depends on this module.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""Gives the leader's state to a follower that has the log, but cannot compute the state from it.
+"""Sends the leader's state to a follower that has the log but cannot rebuild the state from it.
 
-That happens when commands were edited after a crash (`quorum._trio.replay_check`), or when the log
-has a call that the follower's release lacks. Such a follower still votes and stores entries, but it
-applies nothing and does not campaign. Its replies say that its machine understands `NO_VERSION`.
-The leader then takes a snapshot and sends it. Unlike a follower in Figure 13, this one restores the
-snapshot although its log has the same entries.
+This happens when commands were edited after a crash (`quorum._trio.replay_check`), or when the log
+contains a call that the follower's release lacks. Such a follower still votes and stores entries,
+but it applies nothing and does not campaign. Its replies report `NO_VERSION`. The leader then takes
+a snapshot and sends it. Unlike a follower in Figure 13, this one restores the snapshot even though
+its log contains the same entries.
 
-An outvoted follower (see `comparison`) asks in the same way. It keeps its state until the snapshot
-arrives, so it can withdraw the request.
+An outvoted follower (see `comparison`) requests a repair in the same way. It keeps its state until
+the snapshot arrives, so it can withdraw the request.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Tells each server which calls the members with other releases can apply.
+"""Tells each server which calls the members running other releases can apply.
 
-The log records the schemas of the release that all servers ran last. A server that was rolled back
-since then may lack some of those calls, so the others must refuse them. While releases differ, the
-members therefore add their schemas to the messages of `comparison`. To the core they are bytes.
+The log records the schemas of the last release that all servers ran. A server that was rolled back
+since then may lack some of those calls, so the others must reject them. While releases differ, the
+members therefore add their schemas to the messages of `comparison`. To the core they are opaque
+bytes.
 
-Safety does not depend on this. A server that still meets such a call takes the leader's state.
+Safety does not depend on this. A server that encounters such a call anyway adopts the leader's
+state.
 """
 
 from __future__ import annotations

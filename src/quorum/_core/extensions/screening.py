@@ -3,7 +3,7 @@
 The wire format guarantees the shape of a message. Its content can still be impossible: the sender
 may belong to another cluster, have a bug, or not be a server at all. Such a message must not stop
 this server, now or after a restart. This is no defence against a peer that lies plausibly; use TLS
-to keep strangers out.
+to keep unauthenticated peers out.
 """
 
 from __future__ import annotations

@@ -35,32 +35,31 @@ class Statistics:
     match: tuple[tuple[NodeId, Index], ...]
     """On a leader, the matchIndex of each follower."""
     contacts: tuple[tuple[NodeId, float], ...]
-    """On a leader, the time of each follower's last answer, on the clock of `step`."""
+    """On a leader, the time of each follower's last response, on the `step` clock."""
     lease_end: float
-    """The end of this server's lease (`Config.read_lease`), on the clock of `step`; minus infinity
-    if it cannot use one."""
+    """When this server's read lease expires, on the `step` clock; -inf if it has no usable one."""
     uncommitted_bytes: int
     version: int
     """The state machine version of the newest committed entry or snapshot."""
     versions: tuple[tuple[NodeId, int], ...]
-    """When leading: the highest version that each follower supports; 0 if unknown."""
+    """On a leader, the highest version that each follower supports; 0 if unknown."""
     other_releases: tuple[NodeId, ...]
-    """When leading: the followers that have reported another version or other types than ours."""
+    """On a leader, the followers that report a different version or different types."""
     caught_up: bool
     """True once the state machine has caught up with the commit index since the server started
     or last received a snapshot."""
     removed: bool
     """The other servers have removed this one from the cluster."""
     silent: tuple[NodeId, ...]
-    """Voters that do not answer; empty while a leader is known, unless it is this server."""
+    """Unresponsive voters; empty while another server is known to be the leader."""
     stalled: bool
-    """A write has been under way for longer than `Config.disk_grace`."""
+    """A disk write has been in progress for longer than `Config.disk_grace`."""
     vote_counts: bool
     """A committed configuration names this server, with its data directory, as a voter."""
     lost: tuple[NodeId, ...]
     """Voters that have lost their data, if no leader can be elected without them."""
     awaited_cluster: ClusterId
-    """The ID of a cluster that this server has found, while it has none of its data."""
+    """The ID of a cluster that this server has discovered but has no data from yet."""
     server_id: ServerId
     """Identifies this server's data directory."""
     cluster_id: ClusterId
@@ -68,27 +67,27 @@ class Statistics:
     compared: Index = 0
     """The newest index at which a majority is known to have had this server's state."""
     difference: Difference | None = None
-    """How this server's state differs from that of others; None if no difference is known."""
+    """How this server's state has diverged from others; None if no divergence is known."""
     outvoted: tuple[NodeId, ...] = ()
-    """When leading: the followers that say that their states are wrong or missing."""
+    """On a leader, the followers that report an incorrect or missing state."""
     last_difference: Difference | None = None
-    """Like `difference`, but it stays after a repair."""
+    """Like `difference`, but retained after a repair."""
     awaits_agreement: bool = False
-    """This server has not been seen to have the state of a majority since it started."""
+    """No comparison since startup has confirmed that this server agrees with a majority."""
     needs_state: bool = False
-    """The replay of its log could not be trusted, so it waits for the leader's snapshot."""
+    """Log replay could not be trusted, so this server is waiting for the leader's snapshot."""
     oldest_voter: NodeId | None = None
-    """When leading: the voter with the oldest release, if that is older than ours."""
+    """On a leader, the voter with the oldest release, if older than this server's."""
     keeps_up: bool = False
-    """The state machine has applied all that was committed an election timeout or two ago."""
+    """The state machine has applied everything committed one or two election timeouts ago."""
     searching: bool = False
-    """This server has no data, and still asks the others whether a cluster exists."""
+    """This server has no data and is still asking its peers whether a cluster exists."""
     promotes_learners: bool = False
-    """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
+    """A layer above Raft promotes every learner to voter, even if not in `Members.joining`."""
     stopped: bool = False
-    """The server has stopped or failed. It is then a follower that knows no leader."""
+    """The server has stopped or failed, and now appears as a follower with no leader."""
     why_not_saved: str = ""
-    """The error of the last snapshot, with its remedy; empty if that snapshot was saved."""
+    """Why the last snapshot failed and how to fix it; empty if it was saved."""
 
 
 def statistics_of(state: State) -> Statistics:

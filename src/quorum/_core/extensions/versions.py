@@ -10,13 +10,14 @@ A leader appends the entry only when every voter and learner has reported that i
 version. A server with an older release may still be added later, or be downgraded. Its driver stops
 it at that entry or at a later snapshot, so it never applies a command with the wrong version.
 
-A migration may fail on the real data, and an entry cannot be taken back. So it is *rehearsed*
-first, on the very state that it will meet:
+A migration may fail on the real data, and an entry cannot be revoked. The migration is therefore
+*rehearsed* first, on the exact state that it will run against:
 
-1. The proposer asks for a pause. The leader appends a no-op entry, and refuses commands.
-2. The proposer applies that entry, and tries the migration without keeping its changes. Meanwhile
-   it renews the pause, which otherwise ends by itself.
-3. The proposer asks for the version entry. The leader appends it only if the pause was unbroken.
+1. The proposer requests a pause. The leader appends a no-op entry and starts rejecting commands.
+2. The proposer applies that entry and does a dry run of the migration. Meanwhile it renews the
+   pause, which would otherwise expire.
+3. The proposer requests the version entry. The leader appends it only if the pause was
+   uninterrupted.
 
 So a failed migration leaves nothing in the log, and the next release may correct it. A rehearsal
 proves something only about the code that ran in it, so all members must have reported the leader's

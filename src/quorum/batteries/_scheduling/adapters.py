@@ -1,4 +1,4 @@
-"""Runs a loop of ours in the trio thread, and its job where the rest of the user's code runs."""
+"""Runs a library loop in the trio thread, and its job alongside the rest of the user's code."""
 
 from __future__ import annotations
 

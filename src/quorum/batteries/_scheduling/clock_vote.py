@@ -1,14 +1,14 @@
-"""Lets the copies of a service agree on the time of day, although one of their clocks is wrong.
+"""Lets the instances of a service agree on wall-clock time, even if one clock is wrong.
 
-Cluster time cannot tell the time of day, because it stands still during an outage. But all right
-clocks are ahead of it by the same number of seconds, which we call their *offset*. So the copies
-report their clocks, and the median of their offsets is taken as right.
+Cluster time cannot serve as wall-clock time, because it pauses during an outage. But all correct
+clocks are ahead of it by the same number of seconds, their *offset*. The instances therefore report
+their clocks, and the median offset is taken as correct.
 
-Suppose that the clock of the copy that runs a job is suddenly a day ahead. That copy cannot know
-whether its clock is wrong or the cluster was down for a day, so it calls a vote and waits. If the
-other clocks have moved too, it was an outage. Otherwise the copy goes on with their time.
+Suppose the clock of the instance running a job jumps a day ahead. The instance cannot tell whether
+its clock is wrong or the cluster was down for a day, so it calls a vote and waits. If the other
+clocks have moved too, there was an outage. Otherwise it adopts their time.
 
-The numbers here are a part of the state machine. All replicas must agree on them.
+The constants here are part of the state machine and must be the same on all replicas.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Scheduled jobs, which run once for each due time, on whichever copy of a service is alive.
+"""Scheduled jobs that run once per due time, on any live instance of a service.
 
 async with every(schedules, "0 4 * * *", send_invoices): ...
 
@@ -95,30 +95,32 @@ def every(
     timeout: float | None = None,
     grace: float = GRACE,
 ) -> Any:
-    """Run `job(run)` once for each due time, in one of the processes that are in this block.
+    """Run `job(run)` once per due time, in one of the processes that have entered this block.
 
-    If that process dies during a run, another one repeats the run; see `Run`. After five
-    interrupted attempts, the run has failed. A job that raises is logged and recorded, and runs
-    again at its next time. In both cases another machine is preferred.
+    If the process dies during a run, another process retries the run; see `Run`. The run fails
+    after five interrupted attempts. If the job raises, the error is logged and recorded, and the
+    job runs again at its next due time. In both cases a different machine is preferred.
 
-    Runs of one job do not overlap, within the limits of the lease (see `hold`). A job that is over
-    ten seconds late, as after an outage, runs once, for the last time that it has missed.
+    Runs of the same job do not overlap, within the limits of the lease (see `hold`). A job that is
+    more than ten seconds late, as after an outage, runs once, for the most recent missed due time.
 
-    The block begins at once. With asyncio and threads, `open()` and `close()` can take its place.
+    The block is entered immediately. With asyncio and threads, you can use `open()` and `close()`
+    instead.
 
     Args:
         schedules: a replica or a client of `Schedules`, for trio, asyncio or threads.
-        schedule: a cron expression, which needs the extra `quorumkit[cron]`; or an interval, as a
-            `timedelta` or in seconds. Intervals count from 1970, so an hour is due on the hour.
-        job: takes a `Run`. For trio it is an async function, and for `quorum.blocking` a plain one.
-            For asyncio it may be either, and a plain function runs in a thread.
+        schedule: a cron expression, which needs the `quorumkit[cron]` extra; or an interval, as a
+            `timedelta` or in seconds. Intervals are aligned to the Unix epoch, so an hourly job is
+            due on the hour.
+        job: a function that takes a `Run`. It must be async for trio and plain for
+            `quorum.blocking`. asyncio accepts both, and runs a plain function in a thread.
         timezone: the time zone of a cron expression and of `Run.due`, such as "Europe/Berlin".
-        name: identifies the job in all processes; by default the function's module and name.
+        name: identifies the job across processes. Defaults to the function's module and name.
         lease: seconds until another process takes over if this one crashes during a run.
-        timeout: seconds after which an attempt is cancelled, and the run has failed. A thread
-            notices that in `run.token.check()`, and the next run waits until it has returned.
-        grace: seconds that a run gets at the end of the block, before it is cancelled and repeated
-            elsewhere. For blocks that end one after the other, it counts from the first.
+        timeout: seconds after which an attempt is cancelled and the run fails. A threaded job sees
+            the cancellation in `run.token.check()`, and the next run waits for it to return.
+        grace: seconds that a run may continue when the block exits, before it is cancelled and
+            retried elsewhere. Blocks that exit in succession count from the first exit.
 
     Raises:
         ValueError: the schedule or a duration is invalid, or the job is a lambda without a `name`.

@@ -1,4 +1,4 @@
-"""Exports scheduled jobs to Prometheus; needs the extra `quorumkit[metrics]`."""
+"""Exports scheduled jobs to Prometheus; needs the `quorumkit[metrics]` extra."""
 
 from __future__ import annotations
 
@@ -43,10 +43,11 @@ def exported_jobs(
     schedules: Facade[ThreadCallers, TrioSchedules], registry: CollectorRegistry
 ) -> Opening[None]: ...
 def exported_jobs(schedules: Any, registry: CollectorRegistry) -> Any:
-    """Add all jobs of a `Schedules` to a registry during the block, wherever they run.
+    """Export all jobs in a `Schedules`, wherever they run, to a Prometheus registry.
 
-    Use `async with`. For `quorum.blocking`, use `with` or `open()`. The values are read every five
-    seconds. In an outage they stay as they were, so an alert for a past due time still fires.
+    Use `async with` or, for `quorum.blocking`, `with` or `open()`. Until the block exits, the
+    metrics are refreshed every five seconds. They keep their last values during an outage, so
+    alerts for overdue jobs still fire.
     """
     if is_blocking(schedules):
         return Opening(lambda _: schedules.callers.enter(_exported_jobs(schedules.inner, registry)))

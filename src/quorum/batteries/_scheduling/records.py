@@ -19,16 +19,20 @@ FORGET_SECONDS: Final = 30 * 24 * 3600.0
 
 @frozen
 class Run:
-    """The argument of a scheduled job. A unit test can make its own: `job(Run(due))`."""
+    """The argument passed to a scheduled job. Unit tests can construct one: `job(Run(due))`."""
 
     due: datetime
-    """The time for which the job runs, with the offset of the schedule's time zone. It is the same
-    in all attempts, so it serves as an idempotency key."""
+    """The run's scheduled time, with the UTC offset of the schedule's time zone.
+
+    It is the same for every attempt, so it can serve as an idempotency key.
+    """
     token: Token = field(factory=lambda: Token(1))
-    """The fencing token. It is higher in each further attempt."""
+    """The fencing token, which increases with each attempt."""
     attempt: int = 1
-    """1 at first. A higher number means that an earlier attempt may have done any part of the work,
-    or all of it, before its copy stopped."""
+    """The attempt number, starting at 1.
+
+    An earlier attempt may have done some or all of the work before its process stopped.
+    """
 
 
 @frozen
@@ -37,28 +41,28 @@ class RunStatus:
 
     due: datetime
     attempt: int
-    """1 for the first run of this due time; higher if earlier ones were interrupted."""
+    """The attempt number for this due time; above 1 if earlier attempts were interrupted."""
     copy: str
-    """The process that made the run, as `machine/process ID`."""
+    """The process that executed the run, as `machine/process ID`."""
     token: int
     began: datetime
     ended: datetime | None = None
     outcome: Literal["running", "succeeded", "failed"] = "running"
-    """A run that was interrupted counts as running until it is repeated."""
+    """The run's outcome. An interrupted run counts as running until it is retried."""
     error: str = ""
-    """Why the run has failed: its exception, its timeout, interruptions, or an operator."""
+    """Why the run failed: an exception, a timeout, repeated interruptions, or an operator."""
 
 
 @frozen
 class JobStatus:
-    """The status of one job, as `Schedules.jobs` returns it. All times are in UTC."""
+    """The status of one job, as returned by `Schedules.jobs`. All times are in UTC."""
 
     schedule: str
     next_due: datetime | None
-    """None if the last copy that had this job has stopped, for example because it was removed."""
+    """The next due time; None once no process schedules the job, as after its removal."""
     last_run: RunStatus | None = None
     last_success: datetime | None = None
-    """The end of the last run that has succeeded."""
+    """When the last successful run finished."""
     successes: int = 0
     failures: int = 0
 

@@ -1,12 +1,12 @@
 """The replicated state of scheduled jobs. `quorum.batteries._scheduling.jobs` runs them.
 
-A worker claims one run, and gets the lock with the job's name for as long as that run takes. If a
-claim finds that lock free although the last run has not ended, that run was interrupted.
+A worker claims a run and holds the lock named after the job until the run finishes. If a claim
+finds the lock free but the last run unfinished, that run was interrupted.
 
 The workers compute due times, because time zones and `cronsim` may differ between servers. But only
-the stored time counts, and the cluster decides whether it has come.
+the stored time is authoritative, and the cluster decides whether it has arrived.
 
-All replicas must agree on the numbers here.
+The constants here must be the same on all replicas.
 """
 
 from __future__ import annotations
@@ -50,15 +50,16 @@ class Claim:
 class Schedules(Locks):
     """The replicated object for scheduled jobs. Pass it to `every`.
 
-    Programs use `jobs`, `run_now` and `end_run`. The other methods are for `every`. It also serves
-    as `Locks` for `hold` and `leading`, with names that no job has.
+    Applications use `jobs`, `run_now` and `end_run`; the other methods exist for `every`. The
+    object also works as `Locks` for `hold` and `leading`, provided that lock names differ from job
+    names.
     """
 
     records: dict[str, JobRecord] = field(factory=dict)
     clocks: ClockVote = field(factory=ClockVote)
 
     def jobs(self) -> dict[str, JobStatus]:
-        """Return the last run and the next due time of each job, by its name."""
+        """Return each job's last run and next due time, keyed by job name."""
         statuses = {}
         for name, record in sorted(self.records.items()):
             has_worker = record.workers or name in self.held
@@ -67,13 +68,13 @@ class Schedules(Locks):
 
     @command
     def run_now(self, name: str, due: datetime | None = None) -> None:
-        """Ask for one more run, which begins as soon as no other run of the job is under way.
+        """Request an extra run, which starts as soon as the job is not already running.
 
-        Its `Run.due` is `due`, or else the time at which it begins. The schedule stays as it is.
+        Its `Run.due` is `due`, or its start time by default. The schedule is unaffected.
 
         Raises:
-            ValueError: no worker has such a job, an earlier request still waits, or `due` has no
-                time zone.
+            ValueError: no worker has such a job, an earlier request is still pending, or `due` has
+                no time zone.
 
         """
         record = self._existing(name)
@@ -88,10 +89,10 @@ class Schedules(Locks):
 
     @command
     def end_run(self, name: str, *, force: bool = False, at: Moment = NOW) -> bool:
-        """Cancel the job's run, and record it as failed. Return False if none is under way.
+        """Cancel the job's current run and mark it as failed. Return False if there is none.
 
         The next run waits until the function has returned. With `force`, it waits only until the
-        lease ends, and may then overlap with a thread that hangs.
+        lease expires, and may then overlap with a hung thread.
 
         Raises:
             ValueError: there is no such job.
@@ -106,11 +107,11 @@ class Schedules(Locks):
         return run is not None or name in self.held
 
     def record(self, name: str) -> JobRecord | None:
-        """Return all that is stored for a job; None if it is new."""
+        """Return a job's stored record, or None if the job is new."""
         return self.records.get(name)
 
     def revisions(self) -> tuple[int, dict[str, tuple[int, bool]]]:
-        """Return the number of the vote, and for each job its revision and whether it is locked."""
+        """Return the clock vote's number, and each job's revision and whether it is locked."""
         jobs = {name: (record.revision, name in self.held) for name, record in self.records.items()}
         return self.clocks.number, jobs
 
@@ -122,18 +123,18 @@ class Schedules(Locks):
 
     @command
     def call_roll(self, worker: str, clock: float, at: Moment = NOW) -> None:
-        """Make all workers check in. Those that do not are forgotten, with their schedules."""
+        """Ask all workers to check in. Any that do not are dropped, along with their schedules."""
         self.clocks.begin_early(worker, clock, at.time)
 
     @command
     def add_worker(self, name: str, worker: str, schedule: str, at: Moment = NOW) -> None:
-        """Record that a worker has this job."""
+        """Record that a worker schedules this job."""
         record = self.records.setdefault(name, JobRecord(JobStatus(schedule, None)))
         record.workers[worker], record.last_held = schedule, at.time
 
     @command
     def remove_worker(self, name: str, worker: str) -> None:
-        """Record that a worker no longer has this job."""
+        """Record that a worker no longer schedules this job."""
         if (record := self.records.get(name)) and record.workers.pop(worker, None):
             record.revision += 1
 
@@ -149,10 +150,10 @@ class Schedules(Locks):
 
     @command
     def claim(self, name: str, claim: Claim, at: Moment = NOW) -> tuple[RunStatus | None, float]:
-        """Begin the run that was interrupted, or else the requested one, or else the due one.
+        """Start the job's interrupted, requested or due run, in that order of priority.
 
-        Return it, or None and the seconds for which the job stays locked. A run that was
-        interrupted too often is returned as failed.
+        Return the run, or None and the seconds for which the job stays locked. A run that was
+        interrupted too many times is returned as failed.
         """
         seconds, record = self._time_for(claim.worker, claim.clock, at), self.records.get(name)
         if seconds is None or not record or record.revision != claim.revision:
@@ -180,7 +181,7 @@ class Schedules(Locks):
 
     @command
     def complete(self, name: str, token: int, ended: datetime, error: str) -> None:
-        """Record the end of a run, also if its lease was lost, unless it is already repeated."""
+        """Record a run's completion, even if its lease was lost, unless a retry has started."""
         record = self.records.get(name)
         if record and (run := record.unfinished_run) and run.token == token:
             run = evolve(run, ended=ended, outcome="failed" if error else "succeeded", error=error)

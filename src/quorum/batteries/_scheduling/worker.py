@@ -1,6 +1,6 @@
 """All jobs of one replica or client share a name, the agreed time, and a single watch.
 
-So the cost of waiting does not grow with the number of jobs.
+The cost of waiting is therefore independent of the number of jobs.
 """
 
 from __future__ import annotations
