@@ -1,8 +1,9 @@
 """A `Link` over any carrier of small frames, such as a message broker, a WebSocket or a radio.
 
-Copy this file as it is, and write only the carrier. `main` has one in memory, and `mqtt_link.py`
-one for MQTT. A carrier may lose, repeat and delay frames. A frame that is overtaken counts as lost,
-and so does its whole message. The carrier must keep strangers out. This link carries no clients.
+Copy this file unchanged and write only the carrier. `main` uses an in-memory carrier, and
+`mqtt_link.py` has one for MQTT. A carrier may lose, duplicate and delay frames. A frame that is
+overtaken counts as lost, along with its whole message. The carrier must authenticate its peers.
+This link does not support clients.
 
 Prints:
     the counter is 3
@@ -29,14 +30,14 @@ Arrived: TypeAlias = Callable[[bytes], None]
 """The carrier calls this with each frame for this server, from any thread."""
 
 Publish: TypeAlias = Callable[[str, bytes], object]
-"""Sends a frame to the server with this name, or drops it. It neither waits nor raises."""
+"""Sends a frame to the server with this name, or drops it. It must not block or raise."""
 
 Carrier: TypeAlias = Callable[[str, Arrived], AbstractAsyncContextManager[Publish]]
-"""Connects the server with this name. The block must not begin before frames can arrive."""
+"""Connects the named server. It must be ready to receive frames when the block is entered."""
 
-FRAMES_MAX = 100_000  # frames that wait to be handled; further ones are dropped
-PROGRESS_BYTES = 8192  # both ends learn of a large message's progress after so many bytes
-RECEIPT_SECONDS = (0.5, 1, 2, 4, 8)  # the wait after each attempt to send a piece of a snapshot
+FRAMES_MAX = 100_000  # the maximum number of queued frames; any more are dropped
+PROGRESS_BYTES = 8192  # the interval at which both ends report a large message's progress
+RECEIPT_SECONDS = (0.5, 1, 2, 4, 8)  # the timeout of each attempt to send a snapshot piece
 HEAD = struct.Struct("!BQQQQIIH")
 
 
@@ -44,16 +45,16 @@ class Kind(IntEnum):
     """The purpose of a packet."""
 
     MESSAGE = 0
-    GREETING = 1  # answers a frame for an earlier run, so that its sender learns the present one
+    GREETING = 1  # answers a frame for an earlier run, so that its sender learns the current one
     PROGRESS = 2  # a large packet is arriving
     BEGIN = 3  # this and the next two are the pieces of a snapshot
     CHUNK = 4
     END = 5
-    RECEIPT = 6  # answers each piece
+    RECEIPT = 6  # acknowledges each piece
 
 
 class Packet(NamedTuple):
-    """What one server sends to another, in as many frames as it needs."""
+    """A unit of data from one server to another, split into as many frames as necessary."""
 
     kind: int
     hello: wire.Hello
@@ -62,10 +63,10 @@ class Packet(NamedTuple):
 
 
 class Head(NamedTuple):
-    """The beginning of a frame. The sender's `Hello` and a part of the packet's body follow."""
+    """A frame header, followed by the sender's `Hello` and part of the packet's body."""
 
     kind: int
-    sender_run: int  # a link draws this number at each start, to recognize frames from before it
+    sender_run: int  # chosen at random on each start, to detect frames from an earlier run
     recipient_run: int
     sequence: int
     piece: int
@@ -82,10 +83,10 @@ class Peer:
         self.sent = self.received = 0  # the sequence numbers of the newest frames
         self.body = bytearray()  # the part of a packet that has arrived
         self.last_sent: Packet | None = None
-        self.pieces: trio.MemorySendChannel[Packet] | None = None  # of the snapshot that it sends
+        self.pieces: trio.MemorySendChannel[Packet] | None = None  # its incoming snapshot
 
     def add(self, head: Head, part: bytes) -> bool:
-        """Add a frame to `body`; return False if it is repeated, or an earlier part is missing."""
+        """Add a frame to `body`; return False if it is a duplicate or follows a gap."""
         if head.sender_run != self.run:
             self.run, self.received = head.sender_run, 0
         if head.sequence <= self.received:
@@ -116,7 +117,7 @@ class BusLink:
         self.next_warning = float("-inf")
 
     async def run(self, receiver: Receiver, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Connect the carrier, and handle its frames until cancelled."""
+        """Connect the carrier and handle its frames until cancelled."""
         self.receiver, self.own_run = receiver, secrets.randbits(64)
         inbox, frames = trio.open_memory_channel[bytes](FRAMES_MAX)
         token = trio.lowlevel.current_trio_token()
@@ -139,7 +140,7 @@ class BusLink:
                     self._warn("drops a frame", error)
 
     def send(self, sends: Sequence[Send]) -> None:
-        """Send messages without waiting. Raft repeats what is lost."""
+        """Send messages without blocking. Raft retransmits any that are lost."""
         for each in sends:
             self._send(each.to, Packet(Kind.MESSAGE, self._hello(), wire.encode(each.message)))
 
@@ -191,7 +192,7 @@ class BusLink:
         if not peer.add(head, frame[body_start:]):
             return
         if is_new_run and peer.last_sent is not None:
-            self._send(name, peer.last_sent)  # the peer has dropped it, because of the wrong run
+            self._send(name, peer.last_sent)  # the peer dropped it: it was for the wrong run
         if len(peer.body) == head.body_size:
             self._receive(peer, Packet(head.kind, hello, bytes(peer.body), head.piece))
         elif len(peer.body) // PROGRESS_BYTES > head.offset // PROGRESS_BYTES:
@@ -241,7 +242,7 @@ class BusLink:
             self._warn("cannot take a snapshot", error)
 
     async def _store_pieces(self, last: Packet, pieces: trio.MemoryReceiveChannel[Packet]) -> None:
-        """Store and confirm pieces, until the sender falls silent or begins another snapshot."""
+        """Store and acknowledge pieces until the sender goes silent or starts another snapshot."""
         name, message = last.hello.sender, wire.decode(last.body)
         assert isinstance(message, InstallSnapshot)
         self.receiver.received([Received(name, message, last.hello.identity)])
@@ -263,7 +264,7 @@ class BusLink:
 
 
 async def count_to_three(carrier: Carrier) -> None:
-    """Start three servers on this carrier, and let each of them count."""
+    """Start three servers on this carrier and increment the counter through each."""
     names, counters = ["ann", "bob", "cem"], []
     async with AsyncExitStack() as stack:
         for name in names:
@@ -277,7 +278,7 @@ async def count_to_three(carrier: Carrier) -> None:
 
 
 async def main() -> None:
-    """Run on a carrier that is only a dictionary."""
+    """Run the demo on an in-memory carrier, which is just a dictionary."""
     subscribers: dict[str, Arrived] = {}
 
     def publish(to: str, frame: bytes) -> None:

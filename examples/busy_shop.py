@@ -2,7 +2,7 @@
 
 Usage: quorum serve busy_shop:Shop --data-dir data -- uvicorn busy_shop:app --workers 2
 
-Begin with `shop.py`, which is smaller. `python -m tests.life class` operates this program.
+Start with the smaller `shop.py`. The soak test `python -m tests.life class` runs this program.
 """
 
 import asyncio
@@ -18,19 +18,19 @@ from quorum import ClusterRecovered, ProposalError, aio, command
 from quorum.batteries import Run, Schedules, every
 
 FEE = 50
-"""Cents that the shop charges for each order."""
+"""The fee per order, in cents."""
 
 
 @dataclass(frozen=True)
 class Order:
-    """Its customer chooses the key, and can therefore repeat a request safely."""
+    """An order. The customer chooses its key, which makes retries safe."""
 
     key: str
     note: str
 
 
 class OrderExists(Exception):
-    """An earlier request has stored this order."""
+    """An earlier request has already stored this order."""
 
 
 @dataclass
@@ -44,7 +44,7 @@ class Shop:
 
     @command
     def add(self, orders: list[Order]) -> None:
-        """Store all of these orders, or none."""
+        """Store these orders atomically."""
         for order in orders:
             if order.key in self.orders:
                 raise OrderExists(order.key)
@@ -53,7 +53,7 @@ class Shop:
 
     @command
     def note_invoices(self, count: int) -> None:
-        """Record that the first `count` orders have their invoices."""
+        """Record that the first `count` orders have been invoiced."""
         self.invoiced = count
 
     def summary(self) -> dict[str, int]:
@@ -61,29 +61,29 @@ class Shop:
         return {"orders": len(self.orders), "invoiced": self.invoiced}
 
     def listing(self) -> list[Order]:
-        """Return all orders, the oldest first."""
+        """Return all orders, oldest first."""
         return list(self.orders.values())
 
     def find(self, key: str) -> Order | None:
-        """Return one order. Its customer can watch this."""
+        """Return one order. Customers can watch this query."""
         return self.orders.get(key)
 
 
 async def send_invoices(_run: Run) -> None:
-    """Run in one of all workers at a time. A real shop would send mail here."""
+    """Invoice new orders, in one worker at a time. A real shop would send mail here."""
     summary = await app.state.shop.read(Shop.summary)
     await app.state.shop.do(Shop.note_invoices, summary["orders"])
 
 
 async def follow_summary() -> None:
-    """Keep this worker's summary current, also after an outage or a restore."""
+    """Keep this worker's summary up to date, even after an outage or a restore."""
     async for summary in app.state.shop.watch(Shop.summary):
         app.state.summary = summary
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    """Give each worker a client, a watcher, and its chance to run the job."""
+    """Start this worker's client, watcher and job scheduler."""
     app.state.summary = {}
     async with aio.connect() as app.state.shop:
         schedules = app.state.shop.part(lambda shop: shop.schedules)
@@ -104,13 +104,13 @@ app.add_exception_handler(ClusterRecovered, lambda _, error: Response(str(error)
 
 @app.post("/orders", status_code=201)
 async def place_orders(orders: list[Order]) -> None:
-    """Return when a majority of the servers has the orders."""
+    """Place orders, returning once a majority of the servers has stored them."""
     await app.state.shop.do(Shop.add, orders)
 
 
 @app.get("/summary")
 async def show_summary() -> dict[str, int]:
-    """Answer from this worker's memory, without asking a server."""
+    """Serve the summary from this worker's memory, without contacting a server."""
     return {"worker": os.getpid(), **app.state.summary}
 
 

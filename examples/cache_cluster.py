@@ -1,13 +1,15 @@
 """A cache cluster under asyncio, with consistent hashing and invalidation by gossip.
 
-Each key belongs to one living member, which caches it. A writer changes the database, and then
-tells all members, because they may disagree about the owner for a moment. A member that cannot know
-which keys have changed empties its cache. So it is stale only while it is cut off, and for a few
-seconds after that. One case remains, so let real values expire too: a writer that is cut off takes
-its last invalidations with it if it crashes, and does not return as a member that the others know.
+Each key is cached by the one live member that owns it. A writer updates the database and then
+notifies all members, because they may briefly disagree about the owner. A member that may have
+missed invalidations clears its cache, so it is stale only during a partition and for a few seconds
+afterwards.
 
-The members run in one process on a network in memory, so that the example can cut one off. Leave
-out `open_port` and give each a `bind` address to run them on machines.
+One gap remains, so a real cache should also use TTLs: a partitioned writer's last invalidations are
+lost if it crashes and does not rejoin as a member that the others know.
+
+The members run in one process on an in-memory network, so that the example can partition them. To
+run them on separate machines, omit `open_port` and give each a `bind` address.
 
 Prints:
     3 members cache 60 keys, each key once
@@ -37,14 +39,14 @@ from rumor.aio import Agent, Subscription, open_agent
 from rumor.testing import MemoryNetwork
 
 POINTS = 64
-"""Places of each member on the ring; more of them spread the keys more evenly."""
+"""The number of ring positions per member. More positions spread the keys more evenly."""
 
 DATABASE: dict[str, str] = {}
-"""Stands for the database that all members share."""
+"""A stand-in for the database that all members share."""
 
 
 def place(text: str) -> bytes:
-    """Return the place of a text on the ring; it is the same in all processes."""
+    """Return a string's position on the ring, which is the same in all processes."""
     return blake2b(text.encode(), digest_size=8).digest()
 
 
@@ -61,22 +63,22 @@ class Cache:
         self._build_ring()
 
     def owner(self, key: str) -> str:
-        """Return the member to which requests for a key should go: the next one on the ring."""
+        """Return the member that owns a key: the next one on the ring."""
         return self._ring[bisect(self._ring, (place(key), "")) % len(self._ring)][1]
 
     async def get(self, key: str) -> str:
-        """Return a value from the cache, or else from the database."""
+        """Return a value from the cache, falling back to the database."""
         if key in self.values:
             return self.values[key]
         before = self._invalidations
         value = await asyncio.to_thread(DATABASE.__getitem__, key)
-        # An invalidation that arrived meanwhile may be about the value that was just read.
+        # An invalidation that arrived meanwhile may apply to the value that was just read.
         if before == self._invalidations and self.owner(key) == self.agent.name:
             self.values[key] = value
         return value
 
     async def set(self, key: str, value: str) -> None:
-        """Change the database, and invalidate the key on all members."""
+        """Update the database and invalidate the key on all members."""
         DATABASE[key] = value
         self._invalidate(key)
         while True:
@@ -97,7 +99,7 @@ class Cache:
                 case Reaped(member):
                     self._seen.discard(member.name)
                 case EventsLost() | Failed() | Left() | Restarted() | Joined():
-                    # A process that has ended may have written without telling any other member.
+                    # A process that has exited may have written without notifying any other member.
                     self._invalidate(*self.values)
                     await self._read_members()
 
@@ -145,7 +147,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 async def main() -> None:
-    """Fill three caches, and change all values while one member is cut off."""
+    """Fill three caches, then change all values while one member is partitioned."""
     network, keys = MemoryNetwork(), [f"user:{number}" for number in range(660)]
     DATABASE.update(dict.fromkeys(keys, "old"))
     async with (

@@ -3,8 +3,8 @@
     export QUORUM_SECRET_FILE=site.key          # from `quorum secret`, the same on all machines
     python counter.py ann /var/lib/counter ann=10.0.0.1:7000,bob=10.0.0.2:7000,...
 
-and likewise as bob and as cem. Each adds the numbers that it reads, a line each, and prints the
-total. Without arguments it starts three such processes here, and kills one.
+Start bob and cem in the same way. Each process reads one number per line, adds it and prints the
+total. Without arguments, the program starts three local processes and kills one.
 
 Prints:
     ann adds 40: 40
@@ -39,7 +39,7 @@ class Counter:
 
 
 def run_server(name: str, directory: str, members: str) -> None:
-    """Run one server until there is nothing more to read."""
+    """Run one server until the end of its input."""
     with serve(Counter(), name=name, directory=directory, members=members) as counter:
         for line in sys.stdin:
             print(counter.do(Counter.add, int(line)), flush=True)
@@ -53,7 +53,7 @@ def free_port() -> int:
 
 
 def add(name: str, server: "Popen[str]", number: int) -> None:
-    """Ask a server to add a number, and print its answer."""
+    """Ask a server to add a number and print the result."""
     assert server.stdin is not None
     assert server.stdout is not None
     print(number, file=server.stdin, flush=True)
@@ -61,7 +61,7 @@ def add(name: str, server: "Popen[str]", number: int) -> None:
 
 
 def main() -> None:
-    """Start three servers, count, kill one, and go on counting."""
+    """Start three servers, count, kill one, and keep counting."""
     members = ",".join(f"{name}=127.0.0.1:{free_port()}" for name in ("ann", "bob", "cem"))
     with TemporaryDirectory() as home, ExitStack() as stack:
         ann, bob, cem = [

@@ -3,8 +3,9 @@
     python examples/flags.py                                     a demo on this machine
     python examples/flags.py ann 10.0.0.1:7000 /var/lib/flags flags.internal:7000    one of three
 
-The servers find each other by the DNS name or the addresses at the end. An application keeps a copy
-that follows every change: reading it needs no network, and works even if all servers are down.
+The servers discover each other through the DNS name or addresses in the last argument. Each
+application keeps an up-to-date local copy, so reads need no network and work even if all servers
+are down.
 
 Prints:
     the application switched a flag: dark-mode is True
@@ -33,7 +34,7 @@ class Flags(BaseRegistry):
 
     @quorum.command
     def switch(self, name: str, *, on: bool) -> None:
-        """Set a flag. Doing it twice does no harm."""
+        """Set a flag. This is idempotent."""
         self.flags.put(name, on)
 
     def all(self) -> dict[str, bool]:
@@ -57,13 +58,13 @@ async def run_server(name: str, bind: str, directory: str, *join: str) -> None:
 
 
 async def follow(registry: catalog.Catalog, copy: dict[str, bool]) -> None:
-    """Keep the copy current. The watch waits through any outage."""
+    """Keep the copy up to date. The watch survives outages."""
     async for flags in registry.watch(Flags.all):
         copy.update(flags)
 
 
 async def switch(registry: catalog.Catalog, copy: dict[str, bool], name: str, *, on: bool) -> None:
-    """Set a flag, also while a leader is elected, and wait until the copy shows it."""
+    """Set a flag, even during an election, and wait until the copy shows it."""
     while copy.get(name) != on:
         with suppress(catalog.Unavailable, catalog.Indeterminate):
             await registry.do(Flags.switch, name, on=on)

@@ -38,7 +38,7 @@ def bind() -> tuple[socket.socket, socket.socket]:
 
 
 async def read_frame(reader: asyncio.StreamReader) -> bytes:
-    """Return the next frame without its length."""
+    """Return the next frame without its length prefix."""
     size = int.from_bytes(await reader.readexactly(wire.LENGTH_BYTES))
     if size > wire.STREAM_BYTES_MAX:
         raise ProtocolError(f"a frame of {size} bytes is too long")
@@ -61,13 +61,13 @@ class Member(asyncio.DatagramProtocol):
         self.alarm: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
-        """Begin to receive."""
+        """Start receiving."""
         self.datagrams, _ = await self.loop.create_datagram_endpoint(lambda: self, sock=self.udp)
         self.server = await asyncio.start_server(self.answer, sock=self.tcp)
         self.step()
 
     def close(self) -> None:
-        """Stop the sockets, the requests and the alarm."""
+        """Close the sockets, and cancel the requests and the timer."""
         self.datagrams.close()
         self.server.close()
         for task in self.tasks:
@@ -76,7 +76,7 @@ class Member(asyncio.DatagramProtocol):
             self.alarm.cancel()
 
     def step(self, *events: core.Event) -> None:
-        """Give events to the core, perform its effects, and set the alarm for its deadline."""
+        """Feed events to the core, perform its effects, and set the timer for its deadline."""
         if self.datagrams.is_closing():
             return
         for effect in self.swim.step(events, now=self.loop.time()):
@@ -101,7 +101,7 @@ class Member(asyncio.DatagramProtocol):
             self.step(core.Received(addr, *self.wire.unpack(data)))
 
     async def ask(self, order: core.SendRequest) -> None:
-        """Send a request on a new stream. Its ticket ends with exactly one event."""
+        """Send a request on a new stream. Exactly one event completes its ticket."""
         try:
             async with asyncio.timeout(STREAM_TIMEOUT):
                 reader, writer = await asyncio.open_connection(*order.to)
@@ -114,7 +114,7 @@ class Member(asyncio.DatagramProtocol):
             self.step(core.ReplyReceived(order.ticket, reply))
 
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one stream. The core replies in the step that has the request."""
+        """Serve one stream. The core replies in the step that receives the request."""
         with closing(writer), suppress(*STREAM_ERRORS, asyncio.CancelledError):
             async with asyncio.timeout(STREAM_TIMEOUT):
                 request = self.wire.unpack_request(await read_frame(reader))
@@ -123,7 +123,7 @@ class Member(asyncio.DatagramProtocol):
             del self.streams[call]
 
     def sees(self, health: core.Health) -> list[str]:
-        """Return the names of the members that have this health."""
+        """Return the names of the members in this health state."""
         return sorted(name for name, peer in self.swim.members.items() if peer.health is health)
 
 
@@ -134,7 +134,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 async def main() -> None:
-    """Let two members join the first, and one of them leave."""
+    """Join two members to the first, then have one leave."""
     ann, bob, cem = members = [Member(name) for name in ("ann", "bob", "cem")]
     for member in members:
         await member.start()

@@ -1,6 +1,6 @@
 """A registry of GPU workers. Usage: gpus.py NAME HOST:PORT SEED:PORT [MODEL].
 
-Start three servers, which have no model, and then any number of workers.
+Start three servers without a MODEL, then any number of workers.
 """
 
 import asyncio
@@ -24,20 +24,20 @@ class Worker:
 
 @define
 class Gpus(BaseRegistry):
-    """The replicated class. `needs` counts only if access control is enabled."""
+    """The replicated class. `needs` applies only if access control is enabled."""
 
     workers: KeptTable[Worker] = Factory(KeptTable)
 
     @needs(Need("gpus", WRITE))
     @quorum.command
     def offer(self, worker: Worker, holder: Holder) -> None:
-        """Add a worker through `keep`. It is removed ten seconds after its process has died."""
+        """Add a worker through `keep`. It is removed ten seconds after its process dies."""
         self.workers.hold(worker.name, worker, holder, ttl=10)
 
     @needs(Need("gpus", WRITE))
     @quorum.command
     def claim(self, model: str, job: str) -> Worker:
-        """Give a free worker to a job; two jobs never get the same one."""
+        """Assign a free worker to a job; two jobs never get the same one."""
         for worker in self.free(model):
             self.workers.put(worker.name, busy := evolve(worker, job=job))
             return busy
@@ -46,7 +46,7 @@ class Gpus(BaseRegistry):
     @needs(Need("gpus", WRITE))
     @quorum.command
     def finish(self, worker: Worker) -> None:
-        """Make a worker free again; that is refused if it is gone."""
+        """Mark a worker as free again. Fails if the worker no longer exists."""
         self.workers.put(worker.name, evolve(worker, job=""))
 
     @needs(Need("gpus", READ))
@@ -61,7 +61,7 @@ class Gpus(BaseRegistry):
 
 
 async def stay_listed(agent: "catalog.aio.Agent | catalog.Agent", worker: Worker) -> None:
-    """Keep the worker's row, through any outage."""
+    """Keep the worker's ephemeral row registered, even across outages."""
     async with agent.keep(Gpus.offer, worker) as kept:
         await kept.wait_lost()  # a real worker would run its jobs here
 

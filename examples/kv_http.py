@@ -7,8 +7,8 @@
     curl 10.0.0.2:8080/keys/color
 
 It needs `pip install hypercorn starlette prometheus-client cryptography`, and `httpx` for the
-client. The secret in kv.toml closes only the port of Raft, so keep that of HTTP private.
-The runbooks of docs/raft/operations.md and docs/raft/restores.md operate it.
+client. The secret in kv.toml protects only the Raft port, so keep the HTTP port private. The
+runbooks in docs/raft/operations.md and docs/raft/restores.md use this service.
 
 Prints:
     PUT /keys/color green: 200 ok
@@ -48,7 +48,7 @@ from quorum.settings import load_settings
 HTTP_PORT = 8080
 """The HTTP port. The host is the same as for Raft."""
 SECONDS_MAX = 5.0
-"""The timeout of a request. After it the outcome is unknown."""
+"""The request timeout in seconds, after which the outcome is unknown."""
 
 
 @attrs.define
@@ -64,12 +64,12 @@ class Keys:
 
     @command
     def delete(self, key: str) -> None:
-        """Delete a key, if it is there."""
+        """Delete a key if it exists."""
         self.values.pop(key, None)
 
 
 class Api:
-    """HTTP for one server."""
+    """One server's HTTP API."""
 
     def __init__(self, replica: Replica[Keys]) -> None:
         self.replica, self.server = replica, replica.server
@@ -94,7 +94,7 @@ class Api:
     async def answer(
         self, handler: Callable[[Request], Awaitable[Response]], request: Request
     ) -> Response:
-        """Handle a request, and turn errors into a status and a message with advice."""
+        """Handle a request, mapping errors to a status code and a helpful message."""
         try:
             with trio.fail_after(SECONDS_MAX):
                 return await handler(request)
@@ -111,7 +111,7 @@ class Api:
             return PlainTextResponse(f"{text}\n", 504)
 
     async def key(self, request: Request) -> Response:
-        """Read, set or delete a key; what is read is never older than the newest write."""
+        """Read, set or delete a key. Reads are linearizable."""
         key = request.path_params["key"]
         if request.method == "GET":
             value = await self.replica.read(lambda keys: keys.values.get(key))
@@ -142,7 +142,7 @@ class Api:
         return PlainTextResponse(f"{name} is in, and votes as soon as it has caught up\n")
 
     async def leader(self, _: Request) -> Response:
-        """Let another server lead."""
+        """Transfer leadership to another server."""
         await self.server.transfer_leadership()
         return PlainTextResponse("ok\n")
 

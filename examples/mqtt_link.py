@@ -1,4 +1,4 @@
-"""A cluster through an MQTT broker: a carrier for `bus_link.py`. It needs `pip install paho-mqtt`.
+"""A `bus_link.py` carrier that runs a cluster over MQTT. It needs `pip install paho-mqtt`.
 
 Usage:
     python examples/mqtt_link.py HOST PORT
@@ -20,14 +20,14 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 @asynccontextmanager
 async def mqtt(host: str, port: int, name: str, arrived: Arrived) -> AsyncIterator[Publish]:
-    """Give each server a topic. QoS 0 is enough, because Raft repeats what is lost."""
+    """Give each server a topic. QoS 0 is enough, because Raft retransmits lost messages."""
     client, subscribed = Client(CallbackAPIVersion.VERSION2), threading.Event()
 
     def subscribe(*_: object) -> None:  # after each reconnection too
         client.subscribe(f"raft/{name}")
 
     def send_at_once(_client: Client, _data: object, opened: Any) -> None:
-        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # no Nagle's algorithm
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # disable Nagle's algorithm
 
     client.on_socket_open = send_at_once
     client.on_connect = subscribe

@@ -1,7 +1,7 @@
-"""Presence in a chat by gossip, without a server or a database.
+"""Chat presence over gossip, without a server or a database.
 
-Each user's process is a member, and publishes the user's status as metadata. The other members see
-changes within a second, and detect processes that crash.
+Each user's process is a member that publishes the user's status as metadata. The other members see
+changes within a second and detect processes that crash.
 
 Prints:
     bob is online
@@ -31,7 +31,7 @@ async def next_news(events: Subscription, me: str) -> str:
 
 
 async def visit(room: Agent, events: Subscription) -> None:
-    """Let two more members join and go, and print the events that `room` sees."""
+    """Have two more members come and go, and print the events that `room` sees."""
     config, seeds, online = Config.local(), [room.address], {"status": "online"}
     async with open_agent("bob", seeds=seeds, config=config, meta=online) as bob:
         print(await next_news(events, room.name))

@@ -1,4 +1,4 @@
-"""Seats of a hall, sold by three servers: `pysyncobj_before.py`, moved to quorumkit.
+"""Three servers that sell the seats in a hall: `pysyncobj_before.py`, ported to quorumkit.
 
 Prints:
     ann sells seat 7 to eva: True
@@ -25,7 +25,7 @@ class Hall:
 
     @command
     def sell(self, seat: int, buyer: str) -> bool:
-        """Sell a seat, unless it is sold."""
+        """Sell a seat unless it is already taken."""
         if seat in self.seats:
             return False
         self.seats[seat] = buyer
@@ -59,7 +59,7 @@ def free_address() -> str:
 
 
 def main() -> None:
-    """Start three servers, here in one process; sell, and count."""
+    """Start three servers in one process, sell a seat, and count the seats."""
     members = {name: free_address() for name in ("ann", "bob", "cem")}
     with TemporaryDirectory() as home, ExitStack() as servers:
         ann, bob, cem = [

@@ -1,6 +1,6 @@
-"""Seats of a hall, sold by three servers: a program on PySyncObj, before it is moved.
+"""Three servers that sell the seats in a hall: the PySyncObj program, before porting.
 
-Usage: `pip install pysyncobj`, then run it. `pysyncobj_after.py` is the same on quorumkit.
+Usage: `pip install pysyncobj`, then run it. `pysyncobj_after.py` is the quorumkit version.
 
 Prints:
     ann sells seat 7 to eva: True

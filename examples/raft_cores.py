@@ -1,6 +1,6 @@
-"""Three Raft cores, driven from a plain loop with a virtual clock, and without trio.
+"""Three Raft cores, driven from a plain loop with a virtual clock, without trio.
 
-The "disk" keeps nothing, so these servers cannot restart, and they take no snapshots. See
+The "disk" stores nothing, so these servers cannot restart, and they take no snapshots. See
 docs/reference/drivers.md for what a complete driver does.
 
 Prints:
@@ -40,7 +40,7 @@ class Server:
         self.total = 0
 
     def step(self) -> None:
-        """Give the core all that has happened, and perform its effects."""
+        """Feed all pending events to the core and perform its effects."""
         events, self.inbox = [*self.inbox, *self.pending.gather()], []
         for effect in self.raft.step(events, now=self.cluster.now):
             match effect:
@@ -48,7 +48,7 @@ class Server:
                     data = wire.encode(message)  # these bytes would cross the network
                     received = core.Received(self.name, wire.decode(data), self.raft.identity)
                     self.cluster.servers[to].inbox.append(received)
-                case core.Persist(ticket):  # a real driver writes and syncs first
+                case core.Persist(ticket):  # a real driver writes and fsyncs first
                     self.inbox.append(core.Persisted(ticket))
                 case core.Apply(entries):
                     self.pending.applied(entries, [self.apply(entry) for entry in entries])
@@ -65,7 +65,7 @@ class Server:
                     raise RuntimeError(f"this driver has no snapshots: {effect}")
 
     def apply(self, entry: core.Entry) -> int | None:
-        """Return the result of an entry. Only commands concern the state machine."""
+        """Return the result of an entry. Only commands affect the state machine."""
         if entry.kind is not core.Kind.COMMAND:
             return None
         self.total += int(entry.payload)
@@ -80,7 +80,7 @@ class Cluster:
         self.servers = {name: Server(name, self) for name in NAMES}
 
     def run_until(self, condition: Callable[[], object]) -> None:
-        """Step all servers once in each virtual millisecond."""
+        """Step all servers once per virtual millisecond."""
         while not condition():
             self.now += 0.001
             for server in self.servers.values():

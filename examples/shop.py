@@ -18,7 +18,7 @@ from quorum.batteries import Table
 
 
 class Order(BaseModel, frozen=True):
-    id: UUID  # chosen by the customer, who can then repeat a request safely
+    id: UUID  # chosen by the customer, which makes retries safe
     price: Decimal
 
 

@@ -1,7 +1,7 @@
-"""Servers and a client that talk over Unix sockets: a transport of your own, as a `Link`.
+"""A custom transport: a `Link` that connects servers and a client over Unix sockets.
 
-It shows a link on streams, and one that carries clients. For a broker, or for any slow carrier,
-begin with `bus_link.py` instead. The permissions of the folder keep strangers out.
+This link is stream-based and supports clients. For a message broker or any slow carrier, start from
+`bus_link.py` instead. Access is controlled by the permissions of the socket directory.
 
 Prints:
     the counter is 3
@@ -22,26 +22,26 @@ from quorum.core import InstallSnapshot, Message, Received, Send
 from quorum.net import Receiver, wire
 from quorum.storage import StoredSnapshot
 
-MESSAGES, SNAPSHOT, CLIENT = b"M", b"S", b"C"  # the first byte of a stream says what it is for
-QUEUE_MAX = 256  # messages that wait for one peer
+MESSAGES, SNAPSHOT, CLIENT = b"M", b"S", b"C"  # a stream's first byte identifies its purpose
+QUEUE_MAX = 256  # the maximum number of queued messages per peer
 CHUNK_BYTES = 1 << 20  # a snapshot is sent in pieces of this size
 BROKEN = (OSError, trio.BrokenResourceError, quorum.QuorumError)
 
 
 async def open_stream(folder: str, purpose: bytes, address: str) -> Stream:
-    """Connect to a server. An address has the form `name:port`, and only the name counts."""
+    """Connect to a server. An address has the form `name:port`, and only the name is used."""
     stream = await trio.open_unix_socket(f"{folder}/{address.partition(':')[0]}")
     await stream.socket.send(purpose)
     return stream
 
 
 async def send_frame(stream: Stream, body: bytes) -> None:
-    """Send the length of some bytes, and then the bytes."""
+    """Send a length-prefixed frame."""
     await stream.send_all(len(body).to_bytes(4) + body)
 
 
 async def receive_frame(stream: Stream) -> bytes:
-    """Return the bytes of the next `send_frame`."""
+    """Receive a length-prefixed frame and return its body."""
 
     async def exactly(size: int) -> bytes:
         data = bytearray()
@@ -74,7 +74,7 @@ class UnixLink:
                 await trio.serve_listeners(self._serve, [trio.SocketListener(socket)])
 
     def send(self, sends: Sequence[Send]) -> None:
-        """Queue messages without waiting. Raft repeats what is dropped here."""
+        """Queue messages without blocking. Raft retransmits any that are dropped."""
         for each in sends:
             if each.to not in self.queues:
                 self.queues[each.to], queued = trio.open_memory_channel[Message](QUEUE_MAX)
@@ -85,7 +85,7 @@ class UnixLink:
     async def send_snapshot(
         self, to: str, message: InstallSnapshot, snapshot: StoredSnapshot
     ) -> None:
-        """Return only when the peer has saved the snapshot."""
+        """Send a snapshot, returning only once the peer has saved it."""
         try:
             async with await open_stream(self.folder, SNAPSHOT, to) as stream:
                 await self._send_message(stream, message)
@@ -97,10 +97,10 @@ class UnixLink:
             raise ConnectionError(f"{to} has closed the stream") from error
 
     def learn(self, peer: str, address: str) -> None:
-        """Do nothing, because the name of a peer says where it listens."""
+        """Do nothing, because a peer's name determines its socket path."""
 
     def accept_clients(self, serve: Callable[[Stream], Awaitable[None]]) -> None:
-        """Keep the function that serves the stream of one client."""
+        """Store the function that serves each client's stream."""
         self.serve_client = serve
 
     def _hello(self) -> wire.Hello:
@@ -117,7 +117,7 @@ class UnixLink:
         return received
 
     async def _send_queued(self, peer: str, queued: trio.MemoryReceiveChannel[Message]) -> None:
-        async for first in queued:  # after a failure, the next message connects again
+        async for first in queued:  # after a failure, the next message reconnects
             with suppress(*BROKEN):
                 async with await open_stream(self.folder, MESSAGES, peer) as stream:
                     await self._send_message(stream, first)
@@ -148,7 +148,7 @@ class UnixLink:
 
 
 async def main() -> None:
-    """Start three servers, and count through a client."""
+    """Start three servers and increment the counter through a client."""
     names = ["ann", "bob", "cem"]
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())

@@ -53,7 +53,7 @@ class Servers:
         """Each server has a portal of its own, so that the calls to it end when it is killed."""
 
     def facade(self, name: str, callers: type[Callers[Any]]) -> object:
-        """Return a running server's replica or agent, for this kind of callers."""
+        """Return a running server's replica or agent, for this kind of caller."""
         self._check(name)
         if name not in self._running:
             raise LookupError(f"{name} is killed: restart it, or ask another server")
@@ -74,7 +74,7 @@ class Servers:
         raise TimeoutError(f"there is no leader after {LEADER_SECONDS_MAX:g} s: restart, or heal")
 
     async def kill(self, name: str) -> None:
-        """Stop a server without telling the others. Its disk remains, and its calls fail."""
+        """Stop a server without notifying its peers. Its disk is kept, and calls to it fail."""
         self._check(name)
         if name in self._running:
             await self._package.crash(name)
@@ -82,18 +82,18 @@ class Servers:
             portal.end()
 
     async def restart(self, name: str) -> None:
-        """Start a server again from its disk. If it still runs, kill it first."""
+        """Restart a server from its disk, killing it first if it is still running."""
         await self.kill(name)
         await self._package.start(name)
         await self.attach(name)
 
     def partition(self, *names: str) -> None:
-        """Cut these servers off from all others, in both directions, until `heal`."""
+        """Partition these servers from all others, in both directions, until `heal`."""
         self._check(*names)
         self._package.partition(*names)
 
     def heal(self) -> None:
-        """End all partitions."""
+        """Remove all partitions."""
         self._package.heal()
 
     async def attach(self, name: str) -> None:

@@ -81,8 +81,8 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
     async def propose(self, command: bytes) -> Any:
         """Replicate a command, and return its result from the local state machine.
 
-        Raise `NotLeader`, `Overloaded`, `Superseded`, `Indeterminate`, `CommandFailed`,
-        `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
+        May raise `NotLeader`, `Overloaded`, `Superseded`, `Indeterminate`, `CommandFailed`,
+        `AppliedWithoutResult` or `Stopped`. Raises `ValueError` if the command exceeds
         `Config.command_bytes_max`.
         """
         start = self.inner.submit
@@ -91,9 +91,9 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function between two runs of commands, and return its result.
 
-        So the function sees a consistent state. If the machine is `in_thread`, the function runs
-        outside the event loop, and may be slow; otherwise it must not wait. After `read_barrier`
-        the read is linearizable.
+        The function sees a consistent state. If the state machine is `in_thread`, the function runs
+        outside the event loop and may be slow; otherwise it must not block. Call `read_barrier`
+        first to make the read linearizable.
         """
         if self._has_thread:
             return await self.callers.run(lambda: self.inner.look(function), writes=False)
@@ -138,15 +138,16 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
         Raises:
             TypeError: the object has no such command, or an argument cannot be encoded; nothing was
                 written.
-            ValueError: the cluster does not use the version yet that added the command, an
-                argument or a value in it, or it is above `Config.command_bytes_max`; nothing was
+            ValueError: the command, an argument or a nested value needs a version that the cluster
+                does not use yet, or the command exceeds `Config.command_bytes_max`; nothing was
                 written.
-            CommandFailed: the method raised, on every server alike. The error is also an
-                instance of that exception's class.
-            AppliedWithoutResult: it was applied, but its result is too large or would change.
-            Unavailable: it timed out, and nothing was written.
-            Indeterminate: it timed out, and may have been applied, or may yet be.
-            Stopped: the server here has stopped; the text gives the outcome.
+            CommandFailed: the method raised an exception, as it did on every server. The error is
+                also an instance of that exception's class.
+            AppliedWithoutResult: the command was applied, but its result is too large or cannot be
+                serialized faithfully.
+            Unavailable: the call timed out; nothing was written.
+            Indeterminate: the call timed out; the command may have been applied, or may still be.
+            Stopped: the local server has stopped; the message states the command's outcome.
 
         """
         if self.inner._caller:  # noqa: SLF001 - its facade
@@ -158,23 +159,24 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
         act: Callable[[TrioReplica[S]], Awaitable[T]],
         undo: Callable[[TrioReplica[S], T], Awaitable[object]],
     ) -> T:
-        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+        """Return the result of `act`, or pass it to `undo` if the caller has stopped waiting.
 
-        Use this for a command that takes something, as `wait_item` and `hold` do. Both functions
-        get a replica whose `do` has no timeout, and continue in the background after the caller was
-        cancelled or got `Indeterminate`. They fail only if this server stops, or is cut off until
-        its session expires. They always run in trio.
+        Use this for commands that acquire something, as `wait_item` and `hold` do. Both functions
+        receive a replica whose `do` has no timeout, and keep running in the background if the
+        caller is cancelled or gets `Indeterminate`. They fail only if this server stops or stays
+        partitioned until its session expires. They always run in trio.
         """
         return await _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
 
     async def read(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Call `question` on the object after all earlier commands, and return its result.
+        """Perform a linearizable read: call `question` on the object and return its result.
 
-        The read is linearizable. `question` is a method that changes nothing, or any function of
-        the object. Its result is copied, so changes to it do not reach the object. Raises
-        `Unavailable` if there is no result in time, and `Stopped`.
+        The read reflects every command that completed before it began. `question` is a read-only
+        method, or any function that takes the object. The result is a copy, so modifying it does
+        not affect the object. Raises `Unavailable` on timeout, and `Stopped` if the server has
+        stopped.
         """
         if not self.inner._in_thread:  # noqa: SLF001 - its facade
             return await self.callers.submit(self.inner._read(question, args, kwargs))  # noqa: SLF001 - its facade
@@ -187,9 +189,9 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
     ) -> T:
         """Call `question` on the local object, which may be stale, and return its result.
 
-        It works without a majority. A restarted server shows at least what it had shown before, and
-        waits if it must first get that from the leader. Raises `StateDiffers` while the state is
-        known to be wrong, and `Stopped`.
+        This works without a quorum. A restarted server never returns an older state than it did
+        before, and waits if it has to fetch that state from the leader. Raises `StateDiffers` while
+        the state is known to be wrong, and `Stopped` if the server has stopped.
         """
         finish: Callable[[], Awaitable[T]] = partial(self.inner.look, question, *args, **kwargs)
         if not self.inner._look_waits:  # noqa: SLF001 - its facade
@@ -203,10 +205,11 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
     async def look_with_age(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> tuple[T, float]:
-        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+        """Return the result of `look` and an upper bound on its staleness, in seconds.
 
-        The age stays below about a second while the server reaches a majority, and grows otherwise.
-        It is infinite if it is unknown, as after a restart without a majority.
+        The result reflects every write older than this age. The age stays below about a second
+        while the server can reach a quorum, and grows otherwise. It is infinite if unknown, as
+        after a restart without a quorum.
         """
         return await self.callers.run(
             lambda: self.inner.look_with_age(question, *args, **kwargs), writes=False
@@ -215,30 +218,31 @@ class Replica(_Closable, Facade[AsyncioCallers, TrioReplica[S]], Generic[S]):
     def watch(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> AsyncioWatch[T]:
-        """Iterate over the results of `question` on the local object: now and after each change.
+        """Yield the result of `question` on the local object, now and whenever it changes.
 
             async for total in replica.watch(lambda counter: counter.total): ...
 
-        Of several changes in quick succession only the last may be seen; that one is never missed.
+        Rapid changes may be coalesced, but the latest result is always delivered.
 
-        The watch waits through any outage. While this server has no contact with a majority, its
-        `connected` is false: the last result may be out of date.
+        The watch survives outages. While this server cannot reach a quorum, the watch's `connected`
+        is false and its last result may be stale.
         """
         return AsyncioWatch(self.callers, self.inner.watch(question, *args, **kwargs))
 
     async def is_ready(self) -> bool:
-        """Return whether this server does its part; answer a readiness probe with this."""
+        """Return whether this server is a fully working member. Use it for readiness probes."""
         return await self.server.is_ready()
 
     def with_token(self, token: str) -> Replica[S]:
-        """Return a replica whose calls a `Guarded` class checks, as for a client with this token.
+        """Return a replica whose calls a `Guarded` class authorizes against this token.
 
-        Its queries must be public methods, and its calls may raise `Denied`. `server` is unchecked.
+        As with a client, queries must be public methods and calls may raise `Denied`. Access
+        through `server` is not checked.
         """
         return Replica(self.callers, self.inner.with_token(token))
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
-        """Return the replicated object in one of the fields, which is used like the whole one.
+        """Return a replica of the object in one field, with the same interface as the whole.
 
         For example, `replica.part(lambda app: app.lock)` returns a lock.
         """
@@ -264,11 +268,12 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
         If the caller is cancelled, the command is applied at most once, possibly later.
 
         Raises:
-            TypeError, ValueError: the cluster cannot take this command or these arguments.
-            CommandFailed: the method raised an exception, whose class the error has, too.
-            AppliedWithoutResult: it was applied, but its result cannot be sent.
-            Unavailable: it timed out, and nothing was written.
-            Indeterminate: it timed out, and may have been applied, or may yet be.
+            TypeError, ValueError: the cluster cannot accept this command or these arguments.
+            CommandFailed: the method raised an exception. The error is also an instance of that
+                exception's class.
+            AppliedWithoutResult: the command was applied, but its result cannot be sent.
+            Unavailable: the call timed out; nothing was written.
+            Indeterminate: the call timed out; the command may have been applied, or may still be.
 
         """
         client, driver = self._local(_new_driver)
@@ -279,21 +284,22 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
         act: Callable[[TrioClient[S]], Awaitable[T]],
         undo: Callable[[TrioClient[S], T], Awaitable[object]],
     ) -> T:
-        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+        """Return the result of `act`, or pass it to `undo` if the caller has stopped waiting.
 
-        Use this for a command that takes something. Both functions run in trio, get a client whose
-        `do` has no timeout, and continue in the background after the caller has given up.
+        Use this for commands that acquire something. Both functions run in trio, receive a client
+        whose `do` has no timeout, and keep running in the background after the caller has given up.
         """
         return await _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
 
     async def read(
         self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Call a method that changes nothing on a server, and return its result (linearizable).
+        """Perform a linearizable read: call a read-only method on a server; return its result.
 
         Raises:
             TypeError: `query` is not a public method of the class. A lambda cannot be sent.
-            CommandFailed: the method raised an exception, whose class the error has, too.
+            CommandFailed: the method raised an exception. The error is also an instance of that
+                exception's class.
 
         """
         client, driver = self._local(_new_driver)
@@ -302,10 +308,10 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
     async def look(
         self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Like `read`, but stale: one server answers from its own copy, also without a majority.
+        """Perform a stale read from one server's local state. Works even without a quorum.
 
-        The result may lack acknowledged writes, and be older than an earlier one from another
-        server.
+        Unlike with `read`, the result may miss acknowledged writes, and may be older than a
+        previous result from another server.
         """
         result, _age = await self.look_with_age(query, *args, **kwargs)
         return result
@@ -313,10 +319,11 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
     async def look_with_age(
         self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> tuple[T, float]:
-        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+        """Return the result of `look` and an upper bound on its staleness, in seconds.
 
-        The age stays below about a second while the server reaches a majority, and grows otherwise.
-        It is infinite if it is unknown, as after a restart without a majority.
+        The result reflects every write older than this age. The age stays below about a second
+        while the server can reach a quorum, and grows otherwise. It is infinite if unknown, as
+        after a restart without a quorum.
         """
         client, driver = self._local(_new_driver)
         return await self._run(driver, client._look(query, args, kwargs))  # noqa: SLF001 - its facade
@@ -324,19 +331,19 @@ class Client(ClientFacade[AsyncioCallers, S], Generic[S]):  # pyright needs `Gen
     def watch(
         self, query: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> AsyncWatch[T]:
-        """Iterate over the results of `read`: the current one, and each later one that differs.
+        """Yield the result of `read`, now and whenever it changes.
 
-        Of several quick changes only the last may be seen. The watch waits through any outage,
-        during which its `connected` is false. Results never go back in time, also if the server
-        changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
-        only if the servers refuse this client, as they do for a wrong secret.
+        Rapid changes may be coalesced. The watch survives outages, during which its `connected` is
+        false. Results never go back in time, even after a failover, unless the cluster is recovered
+        or restored from a backup. The watch raises `Unavailable` only if the servers reject this
+        client, for example because of a wrong secret.
 
         If the result is a list, a tuple or a dict of immutable rows, only changed rows are sent.
         """
         return AsyncWatch(self.inner._encode_query(query, args, kwargs), self._poll)  # noqa: SLF001 - its facade
 
     def with_token(self, token: str) -> Client[S]:
-        """Return a client that shows this token to a `Guarded` class, on the same connection.
+        """Return a client that presents this token to a `Guarded` class, on the same connection.
 
         Each of its methods raises `Denied` if the class does not allow the request.
         """

@@ -60,7 +60,7 @@ SAVE_PAUSE_FACTOR: Final = 4
 
 def add_application(parser: ArgumentParser) -> None:
     """Add an `application` argument to the parser, for the application's command line."""
-    text = "optional, after --: an application that starts and ends with the server"
+    text = "optional, after --: an application that starts and stops with the server"
     # With `nargs="*"`, Python 3.11 accepts no options between two positional arguments.
     argument = parser.add_argument("application", nargs="+", metavar="COMMAND", help=text)
     argument.required = False

@@ -1,7 +1,7 @@
-"""Calls of `do` or `read` that arrive together share one task, one request and one log entry.
+"""Batches concurrent `do` or `read` calls into one task, one request and one log entry.
 
-A batch takes calls until its task begins, which is in the next turn of the event loop. So no call
-waits for others to come, and all calls of a batch have the same deadline.
+A batch accepts calls until its task starts, on the next turn of the event loop. No call waits for a
+batch to fill, and all calls in a batch share one deadline.
 """
 
 from __future__ import annotations

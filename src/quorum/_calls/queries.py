@@ -1,4 +1,4 @@
-"""Runs the queries of a replicated object, so that a large or slow one delays no heartbeat.
+"""Runs a replicated object's queries so that large or slow ones do not delay heartbeats.
 
 An ordinary query runs in the event loop, and its result is *exported* there: it is encoded for a
 client, or copied for a caller in this process. Two kinds of work leave the loop:
@@ -6,7 +6,7 @@ client, or copied for a caller in this process. Two kinds of work leave the loop
 - A query that was slow at its last run, or whose speed is not known yet, runs in a thread.
 - A large result is encoded by the `Offloader`, or copied in a thread.
 
-Equal calls of clients wait for one encoding of a large result, however many they are.
+Identical client calls share a single encoding of a large result.
 
 Commands change the object in place, so this server applies none while a thread reads it.
 """

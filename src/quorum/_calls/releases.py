@@ -10,7 +10,7 @@ records the schemas raises the library version too.
 
 A new cluster cannot wait for that, because its first command needs schemas. If its first servers
 (the founders) run different releases, only the oldest release is understood by all. So the founder
-with that release gets the leadership, and records its schemas: see `defer_to_oldest_founder`.
+with that release becomes leader and records its schemas: see `defer_to_oldest_founder`.
 """
 
 from __future__ import annotations
@@ -145,12 +145,13 @@ async def activate_release(
     machine: Replicated[Any],
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """As the leader, activate this release when all servers run it; until cancelled.
+    """While leading, activate this release once all servers run it. Runs until cancelled.
 
-    A migration that has failed is not repeated, because each rehearsal pauses the writes.
+    A failed migration is not retried, because each rehearsal pauses writes.
 
-    The only server of a cluster migrates before this task counts as started. So the application
-    never finds the state unconverted, and makes no write that the migration would then overwrite.
+    In a single-server cluster, migrations run before this task reports that it has started. The
+    application therefore never sees unmigrated state, or makes a write that the migration would
+    overwrite.
     """
     has_failed = False
     if _upgrades_alone(server, machine):

@@ -1,6 +1,6 @@
 """The retry policy: retryable errors, backoff and the deadline.
 
-All requests that are repeated go through `retry`: those of sessions, of replicas and of readers.
+Sessions, replicas and readers all retry their requests through `retry`.
 """
 
 from __future__ import annotations

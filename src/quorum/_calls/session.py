@@ -1,13 +1,13 @@
-"""The client's side of a session: each command is repeated until it has a result, and applied once.
+"""The client side of a session: commands are retried until they complete, and applied once.
 
 async with open_session(propose) as session:
     await session.propose(b"...")
 
-A command gets a sequence number for its first attempt and keeps it for all further ones; the state
-machine (`quorum._machine.sessions`) applies each number once. So a retry is safe after any error.
+A command gets a sequence number on its first attempt and keeps it across retries. The state machine
+(`quorum._machine.sessions`) applies each number once, so a retry is safe after any error.
 
-Keepalives keep an idle session open. One is due when a third of the time to live has passed since
-the last request that is known to have arrived, which leaves time for some failures.
+Keepalives keep an idle session open. One is due when a third of the TTL has passed since the last
+request that is known to have arrived, which leaves time for a few failures.
 """
 
 from __future__ import annotations
@@ -55,19 +55,19 @@ CLOSE_SECONDS: Final = 1.0
 
 
 class Session:
-    """An open session. Made by `open_session`; may be used from any task of the block.
+    """An open session, created by `open_session`. Any task within the block may use it.
 
-    Commands of different tasks are in flight together, and are applied in any order. A task that
-    awaits each of its commands has them applied in its order.
+    Commands from different tasks run concurrently and may be applied in any order. If a task awaits
+    each of its commands in turn, they are applied in that order.
     """
 
     def __init__(self, propose: Propose, ttl_ms: int, random: Random, timeout: float) -> None:
         self.id = 0
-        """The session's random number; 0 until the servers have answered."""
+        """The session's random ID; 0 until the servers have registered it."""
         self.ttl = ttl_ms / 1000
-        """Seconds without a request after which the session ends."""
+        """Seconds of inactivity after which the session expires."""
         self.expired = False
-        """True once the servers have ended the session, or it was closed."""
+        """True once the session has expired or been closed."""
         self._propose = propose
         self._ttl_ms = ttl_ms
         self._window = 0
@@ -87,18 +87,17 @@ class Session:
         """The number of callers that were woken but have not run yet. Their places are reserved."""
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
-        """Have a command applied once; return its result. If `patient`, there is no timeout.
+        """Apply a command exactly once and return its result. `patient` disables the timeout.
 
-        If the caller is cancelled, the command is not sent again. It is applied at most once,
-        possibly after the cancellation. `waited` is the part of the timeout that it has already
-        spent, in seconds.
+        If the caller is cancelled, the command is not retried. It is applied at most once, possibly
+        after the cancellation. `waited` is the part of the timeout already used, in seconds.
 
         Raises:
-            CommandFailed: it was applied, and the state machine answered with an error.
-            AppliedWithoutResult: it was applied, and its result cannot be kept.
-            SessionExpired: the session has ended; `never_happened` says what became of the command.
-            Unavailable: the session's timeout has passed, and it was not applied.
-            Indeterminate: the timeout has passed, and it may have been applied, or may yet be.
+            CommandFailed: the command was applied, and the state machine returned an error.
+            AppliedWithoutResult: the command was applied, but its result cannot be cached.
+            SessionExpired: the session has expired; see `never_happened` for the command's outcome.
+            Unavailable: the call timed out; the command was not applied.
+            Indeterminate: the call timed out; the command may have been applied, or may still be.
 
         """
         return await self._propose_via(self._propose, command, patient=patient, waited=waited)
@@ -143,7 +142,7 @@ class Session:
 
     @property
     def is_stale(self) -> bool:
-        """True if the session has ended, or half its time to live has passed without contact."""
+        """True if the session has expired, or half its TTL has passed without contact."""
         is_silent = self.id != 0 and trio.current_time() > self._last_contact + self.ttl / 2
         return self.expired or is_silent
 
@@ -228,7 +227,7 @@ class Session:
         )
 
     async def keep_alive(self) -> None:
-        """Register if necessary, and send keepalives until the session has ended; never raise."""
+        """Register if necessary, then send keepalives until the session is over. Never raises."""
         attempts = pauses(self._random)
         while not self.id and not self.expired:
             try:
@@ -253,7 +252,7 @@ class Session:
             await trio.sleep(min(next(attempts), self.ttl / 3))
 
     async def close(self) -> None:
-        """End the session on the servers if they answer soon; otherwise it will expire there."""
+        """Close the session on the servers if they respond promptly; otherwise let it expire."""
         was_open = self.id != 0 and not self.expired
         self.expired = True
         if not was_open:
@@ -274,24 +273,26 @@ async def open_session(
     timeout: float = inf,  # noqa: ASYNC109 - it limits each command, not this function
     random: Random | None = None,
 ) -> AsyncIterator[Session]:
-    """Open a session for as long as the `async with` block.
+    """Open a session for the duration of the `async with` block.
 
-    It does not wait for a leader. If one attempt to register the session fails, the block begins,
-    and the attempts go on in the background. Commands wait for them.
+    This does not wait for a leader. If the first attempt to register the session fails, the block
+    is entered anyway and registration is retried in the background. Commands wait until it
+    succeeds.
 
     Args:
-        propose: makes one attempt at a server that runs `Sessions`, and returns the result
-            or raises this library's errors, as `Server.propose` does. It may go on to another
-            server only after an error that says that nothing was written. Several tasks call it.
-        ttl: seconds of cluster time without a request after which the session ends; None: as long
-            as the servers allow. It should exceed any time for which the cluster may be
+        propose: makes one attempt on a server that runs `Sessions`, and returns the result or
+            raises this library's errors, as `Server.propose` does. It may fail over to another
+            server only after an error guaranteeing that nothing was written. It is called
+            concurrently.
+        ttl: seconds of inactivity, in cluster time, after which the session expires. Defaults to
+            the servers' maximum. It should exceed the longest time that the cluster may be
             unreachable.
-        timeout: seconds after which a command without a result fails.
-        random: varies the pauses between attempts.
+        timeout: how long each command may take, in seconds.
+        random: the source of jitter for retry delays.
 
     Raises:
-        ConfigError: the time to live is invalid, or the state machine has no sessions.
-        CommandFailed: the state machine, not one with sessions, refused.
+        ConfigError: the TTL is invalid, or the state machine does not support sessions.
+        CommandFailed: a state machine without session support rejected the registration.
 
     """
     if ttl is not None and not 0.001 <= ttl < inf:

@@ -1,7 +1,7 @@
-"""Commands that take something, and give it back if their caller has stopped waiting.
+"""Commands that acquire something, and release it if their caller has stopped waiting.
 
-A command that was sent cannot be recalled. So a background task waits for its result without a
-timeout, and undoes it if the caller has been cancelled. See `Replica.do_or_undo`.
+A command cannot be recalled once sent, so a background task waits for its result without a timeout,
+and undoes it if the caller has been cancelled. See `Replica.do_or_undo`.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""Finds out which watches of a replicated object have a new result, at a bounded cost.
+"""Determines which watches of a replicated object have a new result, at a bounded cost.
 
-A server runs the queries again after commands. Three rules keep that cheap. They may delay a
-result, but never lose the last one.
+A server reruns the queries after commands. Three rules keep that cheap. They may delay a result,
+but never lose the last one.
 
-1. Equal watches share one run. Their callers sleep until the result differs.
+1. Identical watches share one run. Their callers sleep until the result changes.
 2. The watches of one function form a *group*, which has one task. The busy groups divide
-   `TIME_SHARE` equally, and so do the busy watches of a group. A watch waits only if both its group
-   and it have used up their parts, and cheap ones run first. So a costly one delays only itself.
+   `TIME_SHARE` equally, and so do the busy watches of a group. A watch waits only if both it and
+   its group have used up their shares, and cheap watches run first, so an expensive watch delays
+   only itself.
 3. A watch that has read topics is skipped until one of them changes; see `objects.listeners`.
 """
 

@@ -26,17 +26,17 @@ from quorum._cli import (
 
 COMMANDS: Final = {
     "serve": (serve, "run a server of a replicated class"),
-    "secret": (secret, "print a new secret, which closes a cluster to strangers"),
-    "init": (init, "let the first server of a new cluster found it"),
-    "bench": (bench, "measure the rate and the latency of a replicated class"),
+    "secret": (secret, "print a new shared secret for authentication and encryption"),
+    "init": (init, "prepare a data directory to bootstrap a new cluster"),
+    "bench": (bench, "measure the throughput and latency of a replicated class"),
     "status": (status, "show the members, the leader, their releases and their readiness"),
     "show": (show, "print the replicated object, or one field, as JSON"),
     "members": (members, "show and change the members, transfer leadership, or upgrade"),
     "jobs": (jobs, "show the scheduled jobs, run one now, or end a run"),
     "backup": (backup, "save a backup of a running cluster, or restore one"),
     "inspect": (inspect, "describe a data directory"),
-    "accept": (accept, "declare a server's state right, when an error asks for that"),
-    "recover": (recover, "make a new cluster from one survivor, after the loss of a majority"),
+    "accept": (accept, "declare a server's state authoritative, when an error tells you to"),
+    "recover": (recover, "create a new cluster from one survivor after permanent quorum loss"),
 }
 """Each module has the functions `add_arguments` and `run`. Its docstring is the command's help."""
 

@@ -52,13 +52,13 @@ def add_arguments(parser: ArgumentParser) -> None:
     saving.set_defaults(action=_save)
     add_client(saving)
     saving.add_argument("file", type=Path)
-    restoring = commands.add_parser("restore", help="make a data directory from a backup")
+    restoring = commands.add_parser("restore", help="create a data directory from a backup")
     restoring.set_defaults(action=_restore)
     restoring.add_argument("file", type=Path)
     restoring.add_argument("directory", help="an empty data directory")
-    restoring.add_argument("--name", required=True, help="the name of its server")
-    restoring.add_argument("--cluster", required=True, help="the name of the cluster")
-    restoring.add_argument("--first-index", type=int, help="by default the time in microseconds")
+    restoring.add_argument("--name", required=True, help="the restored server's name")
+    restoring.add_argument("--cluster", required=True, help="the cluster name")
+    restoring.add_argument("--first-index", type=int, help="default: current time in microseconds")
 
 
 def run(options: Namespace) -> int:

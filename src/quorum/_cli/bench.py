@@ -185,15 +185,15 @@ def _directory(text: str) -> Path:
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add = parser.add_argument
-    add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
+    add("state", metavar="MODULE:CLASS", help="the class, or a function that returns an instance")
     add("calls", nargs="*", metavar="CALL", help="a command or a query with its arguments")
     add("--callers", type=numbers, default="1,16,256", metavar="N,...", help="default: 1,16,256")
-    add("--seconds", type=_seconds, default=2.0, help="for each row; default: 2")
-    add("--at", choices=PLACES, default="leader", help="where the callers are; default: leader")
+    add("--seconds", type=_seconds, default=2.0, help="duration of each measurement; default: 2")
+    add("--at", choices=PLACES, default="leader", help="where the callers run; default: leader")
     add(
         "--data-dir",
         type=_directory,
         default=tempfile.gettempdir(),
         help="a directory on the disk to measure; the default, %(default)s, may be in memory",
     )
-    add("--plot", type=plot_file, metavar="FILE", help=".svg, .png or .pdf; needs the extra `plot`")
+    add("--plot", type=plot_file, metavar="FILE", help=".svg, .png or .pdf; needs the `plot` extra")

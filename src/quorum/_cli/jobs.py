@@ -26,19 +26,19 @@ from quorum.errors import QuorumError
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add_client(parser)
-    parser.add_argument("--field", help="the field of your class that has the `Schedules`")
+    parser.add_argument("--field", help="the field of your class that holds the `Schedules`")
     action = parser.add_mutually_exclusive_group()
     action.add_argument("--run", metavar="JOB", help="run this job now")
-    action.add_argument("--end", metavar="JOB", help="cancel the run of this job")
+    action.add_argument("--end", metavar="JOB", help="cancel this job's current run")
     parser.add_argument(
         "--due",
         type=datetime.fromisoformat,
-        help="with --run: the time for which it runs, such as 2027-01-12T03:00Z",
+        help="with --run: the run's due time, such as 2027-01-12T03:00Z",
     )
     parser.add_argument(
         "--force",
         action="store_true",
-        help="with --end: let other workers go on even if the run's thread does not return",
+        help="with --end: let other workers proceed even if the run's thread does not return",
     )
 
 

@@ -19,9 +19,9 @@ from quorum.errors import QuorumError
 
 _ACTIONS = {
     "list": ("", "show the members and the leader"),
-    "add": ("name address", "add a server; it becomes a voter when it has caught up"),
+    "add": ("name address", "add a server; it becomes a voter once it has caught up"),
     "remove": ("name", "remove a server"),
-    "replace": ("old name address", "replace a server by another one, when that has caught up"),
+    "replace": ("old name address", "replace a server once its replacement has caught up"),
     "upgrade": ("version", "switch to a new version of the class, once all servers support it"),
     "transfer": ("name", "transfer leadership to a voter"),
 }

@@ -17,13 +17,13 @@ from quorumkit._settings import from_table, read
 
 def add_servers(parser: ArgumentParser) -> None:
     """Declare the arguments that say how to reach a running cluster."""
-    parser.add_argument("servers", help="[name=]host:port of servers, separated by commas")
+    parser.add_argument("servers", help="comma-separated server addresses, as [name=]host:port")
     add_secret_file(parser)
     parser.add_argument(
         "--tls",
         nargs=3,
         metavar=("CERT", "KEY", "CA"),
-        help="PEM files; by default QUORUM_TLS_CERTIFICATE, QUORUM_TLS_KEY, QUORUM_TLS_AUTHORITY",
+        help="PEM files; default: QUORUM_TLS_CERTIFICATE, QUORUM_TLS_KEY, QUORUM_TLS_AUTHORITY",
     )
 
 
@@ -31,7 +31,7 @@ def add_client(parser: ArgumentParser) -> None:
     """Declare the arguments of `open_client`."""
     add_servers(parser)
     add_token_file(parser)
-    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="in seconds")
+    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="timeout in seconds")
 
 
 @asynccontextmanager
@@ -44,7 +44,7 @@ async def open_client(options: Namespace) -> AsyncIterator[Client]:
 
 def add_token_file(parser: ArgumentParser, default: str | None = None) -> None:
     """Declare `--token-file`."""
-    text = "a file with your token, if the class or the registry checks its callers"
+    text = "a file containing your token, if the class or registry uses access control"
     parser.add_argument("--token-file", metavar="FILE", default=default, help=text)
 
 
@@ -57,7 +57,7 @@ def _read_token(file: str) -> str:
 
 def add_secret_file(parser: ArgumentParser, default: str | None = None) -> None:
     """Declare `--secret-file`. The secret itself is no argument, which other users could see."""
-    text = "the file from `quorum secret`; by default QUORUM_SECRET_FILE, or QUORUM_SECRET"
+    text = "the file from `quorum secret`; default: QUORUM_SECRET_FILE or QUORUM_SECRET"
     parser.add_argument("--secret-file", metavar="FILE", default=default, help=text)
 
 

@@ -205,15 +205,17 @@ def add_arguments(parser: ArgumentParser) -> None:
         type=_members,
         required=True,
         metavar="NAME[=HOST:PORT],...",
-        help="the voters of the new configuration: best the survivor alone",
+        help="the voters of the new configuration, ideally just the survivor",
     )
     parser.add_argument(
         "--yes",
         action="store_true",
-        help="make the change; without this option it is only described",
+        help="perform the recovery; without this option, do a dry run",
     )
-    parser.add_argument("--copy-to", type=Path, help="a new folder for the copy of the files")
-    parser.add_argument("--first-index", type=int, help="by default the time in microseconds")
+    parser.add_argument(
+        "--copy-to", type=Path, help="a new directory in which to back up the files"
+    )
+    parser.add_argument("--first-index", type=int, help="default: current time in microseconds")
 
 
 def run(options: Namespace) -> int:

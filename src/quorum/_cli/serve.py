@@ -100,24 +100,24 @@ def _settings(options: Namespace) -> dict[str, Any]:
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add = parser.add_argument
-    add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
-    add("--data-dir", dest="directory", help="this server's own directory")
-    add("--name", help="by default the stored name, or the member at --listen")
-    add("--listen", metavar="HOST:PORT", help="for servers and clients; by default as in --members")
+    add("state", metavar="MODULE:CLASS", help="the class, or a function that returns an instance")
+    add("--data-dir", dest="directory", help="this server's data directory")
+    add("--name", help="this server's name; default: the stored name, or the member at --listen")
+    add("--listen", metavar="HOST:PORT", help="for peers and clients; default: from --members")
     add(
         "--members",
         action="append",
         metavar="NAME=HOST:PORT,...",
-        help="the first members; never change the names",
+        help="the initial members; never change the names",
     )
-    add("--join", action="append", metavar="HOST:PORT,...", help="add this server to their cluster")
+    add("--join", action="append", metavar="HOST:PORT,...", help="join these servers' cluster")
     add_secret_file(parser)
     add("--insecure", action="store_true", default=None, help="run without a secret or TLS")
-    add("--cluster", help="the cluster's name; by default that of the class, in lower case")
+    add("--cluster", help="the cluster name; default: the class name in lower case")
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--tls", nargs=3, default=(), metavar=("CERT", "KEY", "CA"), help="PEM files")
-    add("--tls-clients", metavar="NAME,...", help="names in the certificates of clients")
-    add("--config", dest="file", type=Path, help="TOML; see `quorum.serve`")
+    add("--tls-clients", metavar="NAME,...", help="client certificate names to accept")
+    add("--config", dest="file", type=Path, help="a TOML settings file; see `quorum.serve`")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
     add_application(parser)
     parser.usage = "%(prog)s MODULE:CLASS [OPTION ...] [-- COMMAND ...]"

@@ -29,8 +29,8 @@ from quorum.errors import QuorumError
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add_client(parser)
-    parser.add_argument("field", nargs="?", default="", help="by default the whole object")
-    parser.add_argument("--stale", action="store_true", help="print this server's own state")
+    parser.add_argument("field", nargs="?", default="", help="default: the whole object")
+    parser.add_argument("--stale", action="store_true", help="read this server's local state")
 
 
 def run(options: Namespace) -> int:

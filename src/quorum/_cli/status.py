@@ -44,7 +44,7 @@ _READY: Final = "ready"
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add_servers(parser)
-    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="seconds for each server")
+    parser.add_argument("--timeout", type=float, default=TIMEOUT, help="seconds to wait per server")
 
 
 def run(options: Namespace) -> int:

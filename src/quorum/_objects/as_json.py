@@ -1,4 +1,4 @@
-"""Shows a replicated object as JSON, for `quorum show`. Nothing reads this format back."""
+"""Renders a replicated object as JSON, for `quorum show`. Nothing reads this format back."""
 
 from __future__ import annotations
 

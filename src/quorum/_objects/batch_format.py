@@ -1,8 +1,8 @@
-"""The log entry of several calls: a CBOR tag, and the list of their encodings.
+"""The log entry format for a batch: a CBOR tag followed by the list of encoded calls.
 
-A batch of one is written as that call alone, and has its result alone. An empty call is a gap: it
-does nothing, and its result is None. So a repetition of a batch can leave out a cancelled call, and
-each result keeps its position, whichever of the attempts is applied.
+A batch of one is written as the bare call and has a bare result. An empty call is a gap: it does
+nothing and returns None. A retried batch can thus omit a cancelled call, and each result keeps its
+position whichever attempt is applied.
 """
 
 from __future__ import annotations

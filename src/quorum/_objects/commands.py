@@ -1,12 +1,12 @@
 """The `@command` decorator, and the serialization and versioning of method calls.
 
-A command in the log is its name and its arguments by name, in CBOR, converted by cattrs as their
-annotations say. The caller gets an error if that would change an argument. Usually the classes of
-the values prove that it will not (`quorum._values.columns`); otherwise they are decoded again and
-compared. Results are checked in the same way, where they are made.
+A command is logged in CBOR as its name and keyword arguments, which cattrs converts according to
+their annotations. The caller gets an error if the round trip would change an argument. Usually the
+classes of the values prove that it will not (`quorum._values.columns`); otherwise they are decoded
+again and compared. Results are checked in the same way, where they are produced.
 
-Logs outlive releases, so names must be stable. Whatever a release adds is refused until all servers
-run that release; see `quorum._values.active_schema`.
+Logs outlive releases, so names must be stable. Whatever a release adds is rejected until all
+servers run that release; see `quorum._values.active_schema`.
 """
 
 from __future__ import annotations
@@ -503,19 +503,19 @@ def command(
 ) -> F | Callable[[F], F]:
     """Mark a method as a command, which `do` applies on every server.
 
-    Tests can call the method directly on an object of their own, and so can other commands. On an
-    object that a server holds, a direct call raises `TypeError`. Other decorators may stand above
-    or below this one, if they use `functools.wraps`.
+    Other commands can call the method directly, and so can tests on their own instance. Any other
+    direct call on an object held by a server raises `TypeError`. Other decorators may go above or
+    below this one, provided that they use `functools.wraps`.
 
     Args:
         method: the method, if the decorator is used without arguments.
-        name: the command's name in the log. Give the old name to rename a method that servers or
-            clients of the old release still call.
-        since, added, changed: the highest of these numbers counts as the version of the class, like
-            that of a `@migration`. New commands and arguments do not need them.
+        name: the command's name in the log. Pass the old name when you rename a method that servers
+            or clients of the old release still call.
+        since, added, changed: the highest of these numbers counts as the class's version, as a
+            `@migration` number does. New commands and arguments do not need them.
 
     Raises:
-        TypeError: it is async or a generator, or its arguments cannot be passed by name.
+        TypeError: the method is async or a generator, or its arguments cannot be passed by name.
 
     """
 

@@ -9,15 +9,15 @@ from quorum._objects.commands import command
 
 
 class Expiring(ABC):
-    """A replicated object, or a part of one, that changes when cluster time passes.
+    """A replicated object, or a part of one, that changes as cluster time passes.
 
-    Replicas change only through log entries. So the leader of `open_replica` proposes `tick` when
-    `next_expiry` has come, and all replicas expire the same contents at the same entry.
+    Replicas change only through log entries, so under `open_replica` the leader proposes `tick`
+    when `next_expiry` is reached. All replicas then expire the same contents at the same entry.
     """
 
     @abstractmethod
     def next_expiry(self) -> float | None:
-        """Return the cluster time in seconds at which something expires next; None if never."""
+        """Return the next expiry time, in seconds of cluster time; None if nothing will expire."""
 
     @abstractmethod
     def _expire(self, now: float) -> None:
@@ -25,6 +25,6 @@ class Expiring(ABC):
 
     @command
     def tick(self, at: Moment = NOW) -> float:
-        """Remove what has expired, and return the cluster time in seconds."""
+        """Remove expired contents and return the cluster time in seconds."""
         self._expire(at.time)
         return at.time

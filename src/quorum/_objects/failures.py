@@ -1,9 +1,9 @@
-"""Carries the exception of a command or a query to its caller, who catches it by its own class.
+"""Propagates a command's or query's exception so the caller can catch it by its original class.
 
 The *details* of a failure are the names of the exception's classes, its arguments and its
-attributes. The caller raises an exception that belongs both to that class and to `CommandFailed`.
-The class must already be defined in the caller's process: nothing is imported, and its `__init__`
-is not called.
+attributes. The caller raises an exception that is an instance of both that class and
+`CommandFailed`. The class must already be defined in the caller's process: nothing is imported, and
+its `__init__` is not called.
 """
 
 from __future__ import annotations

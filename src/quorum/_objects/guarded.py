@@ -1,13 +1,14 @@
 """Lets a replicated class decide who may call it.
 
-The server that gets a call asks the class, after a read barrier and before anything is logged. The
-other servers do not ask again. So a denial costs no entry, and the replicas stay equal even if the
-rules read a clock or a file, or differ between two releases.
+The server that receives a call has the class authorize it, after a read barrier and before anything
+is logged. The other servers do not check again. A denial therefore costs no log entry, and the
+replicas cannot diverge even if the rules read a clock or a file, or differ between releases.
 
-While the class says that it checks nobody, a write needs no barrier. It is marked in the log, and
-fails there if the class has begun to check its callers meanwhile. So the guarantee is the same.
+While the class reports that access control is off, a write needs no barrier. It is flagged in the
+log and fails when applied if access control has been enabled in the meantime, which gives the same
+guarantee.
 
-A client sends its token with each call. The class and the log get only a hash of it, the *caller*.
+A client sends its token with each call. The class and the log see only a hash of it, the *caller*.
 """
 
 from __future__ import annotations
@@ -35,40 +36,42 @@ WHILE_OPEN: Final = "?"
 
 @frozen
 class Call:
-    """A command or a query of a `Guarded` object, or of one of its parts."""
+    """A command or query on a `Guarded` object or one of its parts."""
 
     caller: str
-    """The `caller_of` its token. Empty for a `Replica` without a token, which may do anything."""
+    """The token's `caller_of` hash. Empty for a `Replica` with no token, which has full access."""
     path: tuple[str, ...]
-    """The fields that lead to the part that is called; empty for the object itself."""
+    """The field path to the part being called; empty for the object itself."""
     method: Callable[..., Any]
-    """The method as its class has it, such as `Shop.order` or `Table.get`."""
+    """The unbound method, such as `Shop.order` or `Table.get`."""
     arguments: Mapping[str, Any]
-    """The arguments by name, with their defaults. Do not change them."""
+    """The arguments by name, including defaults. Do not modify them."""
     root: Any = field(repr=False)
-    """The whole replicated object. A watch of a part notices only changes of its tables."""
+    """The whole replicated object. A watch on a part is woken only by changes to its tables."""
     is_command: bool = False
     at: Moment = Moment()  # noqa: RUF009 - frozen; unlike `NOW`, a check may log it
-    """The moment of a command, while it is applied."""
+    """The command's `Moment`, while it is being applied."""
     host: str = ""
     """The client's host, for logs. Empty for a `Replica`, and while a command is applied."""
     term: int = 0
-    """The Raft term of a command's log entry, while it is applied."""
+    """The Raft term of a command's log entry, while it is being applied."""
     last_index: int = 0
-    """In a query: the `Moment.index` of the last command. A watch does not notice its changes."""
+    """In a query, the last command's `Moment.index`. Changes to it do not wake a watch."""
     new_fields: frozenset[str] = frozenset()
-    """In a command: the fields of `root` that some servers still lack. Leave them unchanged."""
+    """In a command, the fields of `root` that some servers still lack. Leave them unchanged."""
 
 
 class Guarded(ABC):
-    """The base class of a replicated object that checks its callers; see `Client.with_token`.
+    """Base class for a replicated object that authorizes its callers; see `Client.with_token`.
 
-    Define `_allows(self, call: Call) -> bool`, which is asked before each command and query, also
-    of a part. Define `_is_operator(self, caller: str) -> bool` to let some callers take backups,
-    see the whole state and tracebacks, and manage the servers. By default no client may.
+    Define `_allows(self, call: Call) -> bool`, which is called before every command and query,
+    including calls to parts. Define `_is_operator(self, caller: str) -> bool` to let some callers
+    take backups, see the whole state and tracebacks, and manage the servers. By default, no client
+    is an operator.
 
-    Both must be quick, and change nothing. Only one server asks them, so they need not be
-    deterministic. To tell the caller a reason, raise `Denied`. Any other exception denies, too.
+    Both methods must be fast and read-only. They run on only one server, so they need not be
+    deterministic. Raise `Denied` to give the caller a reason. Any other exception also denies the
+    call.
     """
 
     __slots__ = ()
@@ -94,9 +97,9 @@ class Guarded(ABC):
 
 
 def caller_of(token: str) -> str:
-    """Return the hash that stands for a token in `Call.caller`. Store this, and not the token.
+    """Return the hash that represents a token in `Call.caller`. Store it instead of the token.
 
-    A client without a token is `caller_of("")`. The hash has no salt, so a token must be long and
+    A client without a token is `caller_of("")`. The hash is unsalted, so a token must be long and
     random, like the result of `secrets.token_urlsafe()`.
     """
     return sha256(token.encode()).hexdigest()[:32]
@@ -106,7 +109,7 @@ _CURRENT: Final[ContextVar[Call | None]] = ContextVar("call", default=None)
 
 
 def current_call() -> Call:
-    """Return the call that a server is running on a `Guarded` object, or raise `RuntimeError`."""
+    """Return the call currently running on a `Guarded` object, or raise `RuntimeError`."""
     if (call := _CURRENT.get()) is None:
         raise RuntimeError(
             "no server is running a command or a query of a `Guarded` class: derive the replicated "
@@ -119,7 +122,7 @@ ATTACHMENT: Final[ContextVar[Any]] = ContextVar("attachment", default=None)
 
 
 def attachment() -> Any:
-    """Return the value of `Replica.attach` in a check or a query, and None in a command."""
+    """Return the `Replica.attach` value in an access check or query, or None in a command."""
     return ATTACHMENT.get()
 
 

@@ -1,9 +1,9 @@
-"""Collects the changes that concern the watches of one function; see `quorum._objects.topics`.
+"""Collects the changes that affect the watches of one function; see `quorum._objects.topics`.
 
-Tables report what a query reads in them, but nobody sees it read an ordinary field. So a watch
-depends on the topics that it has read, and on all ordinary fields of the object that it is called
-on. A field with an immutable value has changed if it has another object. A list or a dict may have
-changed with any command.
+Tables report what a query reads from them, but reads of ordinary fields cannot be tracked. A watch
+therefore depends on the topics that it has read, plus all ordinary fields of the object it is
+called on. A field with an immutable value has changed if it refers to a different object. A list or
+dict is assumed to change with every command.
 """
 
 from __future__ import annotations

@@ -14,22 +14,22 @@ _MARK: Final = "__quorum_migration__"
 
 
 def migration(version: int) -> Callable[[F], F]:
-    """Mark a method without arguments that is called when the cluster switches to this version.
+    """Mark a method that takes no arguments to run when the cluster switches to this version.
 
         @migration(2)
         def count_jobs(self) -> None:
             self.count = len(self.jobs)
 
-    It runs exactly once, at the same log entry on every replica, when all servers run this release.
-    It must be deterministic, like a command. Keep it in all later releases: servers replay their
-    logs, and a new cluster runs all migrations before its first command.
+    The migration runs exactly once, at the same log entry on every replica, once all servers run
+    this release. It must be deterministic, like a command. Keep it in all later releases: servers
+    replay their logs, and a new cluster runs all migrations before its first command.
 
-    The leader first rehearses it on the real state, and discards the changes. If it raises there,
-    the leader logs the error, and the cluster goes on at its old version. It is tried again after
-    a restart.
+    The leader first rehearses the migration on the real state and discards the changes. If the
+    rehearsal raises, the leader logs the error and the cluster stays at its old version. The
+    migration is retried after a restart.
 
     Raises:
-        TypeError: the version is below 2, or the method is async, or needs arguments.
+        TypeError: the version is below 2, or the method is async or requires arguments.
 
     """
     if not isinstance(version, int) or version < 2:

@@ -1,7 +1,7 @@
 """Snapshots of replicated objects. Each is verified before it replaces the log.
 
-A snapshot is a map in CBOR with a schema and the object's column (see `quorum._values.columns`).
-A `Header` precedes it. The places of shared objects follow it, if there are any.
+A snapshot is a CBOR map with a schema and the object's column (see `quorum._values.columns`). A
+`Header` precedes it. The locations of shared objects follow it, if there are any.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Finds the calls that a member lacks, although the cluster's active release has them.
+"""Finds calls that are in the cluster's active release but that some member does not support.
 
-That member was rolled back, or its new release has removed something. The servers learn each
+Such a member was rolled back, or its new release has removed something. The servers learn each
 other's schemas through `quorum._core.extensions.schemas`.
 """
 

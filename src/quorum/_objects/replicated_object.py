@@ -14,22 +14,22 @@ for it; `open_replica` uses both. The methods must be deterministic: they may us
 arguments and the state, but no clock, randomness or file. A method that needs the time or a unique
 number takes a `Moment`.
 
-**The snapshot** is the fields of the class (attrs or dataclass), by name. A field whose value has
-commands of its own is a part of the machine: in the log they are called `field.command`.
+**The snapshot** contains the fields of the class (attrs or dataclass), by name. A field whose value
+has commands of its own is a part of the machine: in the log its commands are named `field.command`.
 
 **Releases.** Everything is written in the schema that the cluster has recorded (see
 `quorum._values.active_schema`). A new version calls the methods marked with `@migration`.
 
 **The library version** selects the behaviour of our own replicated code (see
-`quorumkit._behaviours`). An entry raises it. That entry looks like an unknown command to quorumkit
-0.6, which therefore stops there instead of diverging.
+`quorumkit._behaviours`). A log entry advances it. That entry looks like an unknown command to
+quorumkit 0.6, which therefore stops there instead of diverging.
 
 **Numbers.** Calls share log entries, so `Moment.index` counts the calls. It counts all of them, or
 else adding a `Moment` to one command would change the numbers of the others. Numbering begins with
-an entry. Calls before that entry get their log index, as they did in the logs that 0.5 has written.
+an entry. Calls before that entry get their log index, as they did in logs written by 0.5.
 
 **A log entry with an unknown command or value** is never skipped, because this replica would
-diverge. The server takes the leader's state instead.
+diverge. The server fetches the leader's state instead.
 """
 
 from __future__ import annotations
@@ -172,7 +172,8 @@ class Replicated(StateMachine, Generic[S]):
         """Wrap an object in its initial state. No schema makes a call exceed `call_bytes_max`.
 
         Raises:
-            ConfigError: it has no commands, or no fields, or a value in it cannot be serialized.
+            ConfigError: the object has no commands or no fields, or contains a value that cannot be
+                serialized.
 
         """
         if not _has_fields(state):
@@ -185,9 +186,9 @@ class Replicated(StateMachine, Generic[S]):
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self._initial = state
         self.changes = 0
-        """Counts the commands, migrations and snapshots that have reached the object here."""
+        """The number of commands, migrations and snapshots applied to the local object."""
         self.listeners: set[Listener] = set()
-        """They hear what each run of commands has changed."""
+        """The listeners to notify of the changes made by each run of commands."""
         self.attachment: object = None
         """See `Replica.attach`."""
         self._changed: set[Topic] = set()
@@ -196,7 +197,7 @@ class Replicated(StateMachine, Generic[S]):
         self.active = 1
         """The cluster's version at the last applied entry."""
         self.library_version = OLDEST_LIBRARY_VERSION
-        """The version of quorumkit's own replicated code that the cluster uses at that entry."""
+        """The version of quorumkit's own replicated code in use at the last applied entry."""
         self.schema: ActiveSchema | None = None
         """The schema that the cluster has recorded; None until a version's first command."""
         self.number = 0
@@ -278,15 +279,15 @@ class Replicated(StateMachine, Generic[S]):
         return call if len(call) <= self.call_bytes_max else None
 
     def encode_schema(self, *, numbering: bool = False) -> bytes:
-        """Encode an entry that records this release's schema, and may begin the numbering too."""
+        """Encode an entry that records this release's schema and optionally starts numbering."""
         return cbor2.dumps([NUMBERING if numbering else "", {}, self._encoded_schemas])
 
     def encode_numbering(self) -> bytes:
-        """Encode an entry that only begins the numbering of calls."""
+        """Encode an entry that only starts call numbering."""
         return cbor2.dumps([NUMBERING, {}])
 
     def encode_library_version(self, *, with_schema: bool) -> bytes:
-        """Encode an entry that switches to the newest library version, and may record our schema.
+        """Encode an entry that activates the newest library version, optionally with our schema.
 
         Propose it only if all members run this release: an older one stops at this entry.
         """
@@ -306,14 +307,14 @@ class Replicated(StateMachine, Generic[S]):
             IN_QUERY.reset(token)
 
     def check_write(self, write: Write, host: str = "") -> None:
-        """Raise `Denied` unless the guarded object, as it is now, allows this call."""
+        """Raise `Denied` unless the guarded object's current state allows this call."""
         found = self._commands[write.command.name_at(write.path)]
         arguments = write.command.bind(write.args, write.kwargs)
         call = self._call_of(found, write.caller, arguments, Moment(), host)
         self.look(lambda _state: check_call(call))
 
     def allow_while_open(self, write: Write, host: str = "") -> Write | None:
-        """Return a write that needs no read barrier, if the object checks nobody and allows it."""
+        """Return a write that needs no read barrier, if access control is off and it is allowed."""
         if self.in_thread or not is_open(self.state):
             return None
         try:
@@ -333,7 +334,7 @@ class Replicated(StateMachine, Generic[S]):
         If the object's class overrides the method, return the override.
 
         Raises:
-            TypeError: the object has no such command: no server could apply it.
+            TypeError: the object has no such command, so no server could apply it.
 
         """
         wanted = command_of(method)
@@ -368,7 +369,7 @@ class Replicated(StateMachine, Generic[S]):
     def paths(self) -> list[Path]:
         """The paths of the object itself and of all its parts that have or contain commands.
 
-        A field whose class has no data is a part too, because it can only be there for its queries.
+        A field whose class has no data is a part too, because it can only exist for its queries.
         """
         paths = [found.path for found in self._commands.values()]
         paths += [
@@ -442,11 +443,11 @@ class Replicated(StateMachine, Generic[S]):
 
     @_at_library_version
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """Call `_after_recovery(at)` of the object and of all objects in it.
+        """Call `_after_recovery(at)` on the object and on every object nested in it.
 
-        The method may change a part that the release of the backup did not have, so that the state
-        no longer fits the recorded schema. The new cluster then records a schema of its own, as
-        after a bootstrap.
+        The method may change a part that the backup's release did not have, so that the state no
+        longer fits the recorded schema. The new cluster then records a schema of its own, as after
+        a bootstrap.
         """
         self.changes += 1
         moment = self._next_moment(index, stamp)
@@ -458,7 +459,7 @@ class Replicated(StateMachine, Generic[S]):
             self.schema = None
 
     def apply(self, entries: Entries) -> Sequence[Any]:
-        """Call the methods; return their results as bytes, and those of a batch as `Results`."""
+        """Call the methods and return each result as bytes, or as `Results` for a batch."""
         indexes = range(entries.first, entries.last + 1)
         results = list(
             map(self._apply_entry, entries.payloads, indexes, entries.terms, entries.stamps)
@@ -479,18 +480,18 @@ class Replicated(StateMachine, Generic[S]):
 
     @_at_library_version
     def state_digest(self) -> bytes:
-        """Encode the fields of the active schema, which all releases write alike."""
+        """Encode the fields of the active schema, which all releases encode identically."""
         return self._snapshots.digest(self._sorted_state(), self.schema)
 
     @_at_library_version
     def digest_with_trial(self) -> bytes:
-        """Return a byte that is 1 if `snapshot` would succeed, and then the `state_digest`."""
+        """Return a byte that is 1 if `snapshot` would succeed, followed by the `state_digest`."""
         strict = self.version > self.active
         return self._snapshots.digest_with_trial(self._sorted_state(), self.schema, strict=strict)
 
     @property
     def digest_format(self) -> bytes:
-        """See `StateMachine.digest_format`. It has our schema unless all releases agree."""
+        """See `StateMachine.digest_format`. Includes our schema unless all releases agree."""
         if self.has_common_digest:
             return _DIGEST_FORMAT
         return _DIGEST_FORMAT + encode_schemas({STATE: self.schemas[STATE]})
@@ -499,7 +500,7 @@ class Replicated(StateMachine, Generic[S]):
     def has_common_digest(self) -> bool:
         """True if all releases write equal digests.
 
-        They do not while no schema is recorded, or if this release drops stored values.
+        Digests may differ while no schema is recorded, or if this release drops stored values.
         """
         schema = self.schema
         return schema is not None and not schema.drops_values
@@ -510,7 +511,7 @@ class Replicated(StateMachine, Generic[S]):
 
     @_at_library_version
     def quick_copy(self) -> Replicated[S] | None:
-        """See `StateMachine.quick_copy`. There is one if nearly all of the state is in tables."""
+        """See `StateMachine.quick_copy`. Available if nearly all of the state is in tables."""
         rest = [value for value in outside_tables(self.state) if not _has_fields(value)]
         if has_more_values(rest, INLINE_VALUES_MAX):
             return None
@@ -522,7 +523,7 @@ class Replicated(StateMachine, Generic[S]):
         return other
 
     def restore(self, snapshot: bytes) -> None:
-        """Replace the object with one that is decoded from a snapshot."""
+        """Replace the object with one decoded from a snapshot."""
         self.restore_chunks(iter((snapshot,)))()
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:

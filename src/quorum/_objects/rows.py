@@ -1,11 +1,11 @@
-"""Results that consist of immutable rows, of which a server sends only the changed ones.
+"""Delta encoding for results made of immutable rows: a server sends only the changed rows.
 
-The annotation of the result decides. It is a list, a tuple or a dict of immutable rows, or a plain
-record around one, such as `Page(rows, total)`. Rows are compared by identity, which is fast, and
+A result qualifies if its annotation is a list, a tuple or a dict of immutable rows, or a plain
+record around one, such as `Page(rows, total)`. Rows are compared by identity, which is fast and
 finds exactly the changed ones if the query returns the objects that the state holds.
 
-A *patch* has the spans of `quorumkit._differences`, and an ordinary answer with only the new rows.
-So it needs no encoding of its own, and works between different releases of a class.
+A *patch* consists of `quorumkit._differences` spans and an ordinary response containing only the
+new rows. It therefore needs no special encoding and works across releases of a class.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""`Table`, the battery for many records. It is in this folder because servers treat it specially.
+"""`Table`, the battery for large collections. It lives here because servers treat it specially.
 
-Only the rows are state. They are in a plain dict, which `sort_tables` puts into key order before it
-is encoded. The modules named `table_*` have the order, the indexes and the rules for rows.
+Only the rows are state. They are stored in a plain dict, which `sort_tables` puts into key order
+before it is encoded. The `table_*` modules implement ordering, indexes and the rules for rows.
 """
 
 # ruff: noqa: SLF001 - the views and the functions of this module are a part of `Table`
@@ -65,15 +65,14 @@ _IS_LOADING: Final = ContextVar("is_loading", default=False)
 @final
 @define(slots=False, eq=False, repr=False)
 class Table(TableBase, Mapping[K, V], Generic[K, V]):
-    """A mapping in key order, as in `Table[int, Order]`, whose rows are also found by attributes.
+    """A sorted mapping, such as `Table[int, Order]`, whose rows can be queried by attribute.
 
-    Keys are of a type that can be sorted, such as strings, numbers or tuples of them. Rows are
-    frozen records or other immutable values, except None. The lists, dicts and sets in a stored row
-    are read-only. To change a row, `put` a new one. A loop over a table sees the rows that it had
-    when the loop began.
+    Keys must be sortable, such as strings, numbers or tuples of them. Rows are frozen records or
+    any other immutable values except None. Lists, dicts and sets inside a stored row are read-only;
+    to change a row, `put` a new one. Iteration sees the rows as they were when the loop began.
 
-    If a command raises an exception, all that it has written to tables is undone. A watch does not
-    run again for changes of rows that it has not asked for.
+    If a command raises an exception, all its table writes are rolled back. Changes to rows that a
+    watch did not query do not wake it.
     """
 
     _rows: dict[K, V] = field(factory=dict)
@@ -91,8 +90,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         """Add a row, or replace the one with this key.
 
         Raises:
-            TypeError: the key cannot be compared with the other keys, or a snapshot could not
-                restore the key or the row, or the row has a mutable object other than a list, a
+            TypeError: the key cannot be compared with the other keys, the key or row could not be
+                restored from a snapshot, or the row contains a mutable object other than a list, a
                 dict or a set. The table is unchanged.
 
         """
@@ -101,7 +100,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
     @command
     def pop(self, key: K) -> V | None:
-        """Remove a row and return it; None if there is none with this key."""
+        """Remove and return the row with this key, or return None if there is none."""
         old = self._write(key, None)
         on_failure(partial(self._write, key, old))
         return without_caches(old)
@@ -116,17 +115,17 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
     # Reading.
 
     def get(self, key: K, default: V | None = None) -> V | None:  # type: ignore[override]
-        """Return the row with this key, or else the default."""
+        """Return the row with this key, or `default` if there is none."""
         note_read(self, "key", key)
         row = self._rows.get(key)
         return default if row is None else without_caches(row)
 
     def where(self, attribute: str, value: Any, limit: int | None = None) -> dict[K, V]:
-        """Return the rows in which a field or a property has this value, sorted by their keys.
+        """Return the rows whose field or property equals `value`, in key order.
 
-        If the attribute is a set or a list, the row is found by each of its members. The first call
-        for an attribute reads all rows to build an index, and later ones read only their results.
-        With a `limit`, at most that many rows are returned. See `select` for pages and counts.
+        If the attribute is a set or list, the row matches each of its members. The first call for
+        an attribute scans all rows to build an index; later calls read only the matching rows.
+        `limit` caps the number of rows returned. See `select` for pagination and counting.
         """
         entries = self._entries_with(attribute, value)
         if type(entries) is list:  # a slice of a list is atomic
@@ -134,7 +133,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         return self.select(attribute, value).page(limit)
 
     def distinct(self, attribute: str) -> list[Any]:
-        """Return the sorted values, except None, for which `where` finds any row."""
+        """Return the attribute's distinct values as `where` matches them, sorted, without None."""
         note_read(self, "distinct", attribute)
         # Equal values can differ, like 9.9 and 9.90. Which of them an index holds depends on when
         # this process has built it, so take each value from its first row.
@@ -148,13 +147,13 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
     def scan(
         self, start: K | None = None, stop: K | None = None, limit: int | None = None
     ) -> dict[K, V]:
-        """Return the first `limit` rows with `start <= key < stop`, sorted. None is no bound."""
+        """Return up to `limit` rows with `start <= key < stop`, sorted. None means unbounded."""
         return self.select(start=start, stop=stop).page(limit)
 
     def starting_with(self, prefix: str) -> dict[K, V]:
-        """Return the rows whose keys, which are strings, begin with a prefix, sorted.
+        """Return the rows whose string keys start with `prefix`, in key order.
 
-        Unlike with `scan`, a watch does not run again for changes of other rows.
+        Unlike with `scan`, changes to other rows do not wake a watch.
         """
         return self.select(prefix=prefix).page()
 
@@ -177,7 +176,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         start: Any = None,
         stop: Any = None,
     ) -> Selection[K, V, Any]:
-        """Select rows, in order to count them with `len` or to read them with `Selection.page`.
+        """Select rows to count with `len` or to read with `Selection.page`.
 
             orders.select(start=100)                        # by key
             orders.select("status", "open")                 # one value, in key order
@@ -185,11 +184,11 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
         Args:
             attribute: a field or a property of the rows. Without it, the bounds apply to the key.
-            value: the value of the attribute, as for `where`. It excludes the bounds.
-            prefix: the beginning of a string, or the first items of a tuple.
-            start: the lowest value that is included.
-            stop: the lowest value that is excluded. Rows whose attribute is None come first, but
-                are within no bounds.
+            value: the attribute value to match, as in `where`. Cannot be combined with bounds.
+            prefix: a string prefix, or the leading items of a tuple.
+            start: the inclusive lower bound.
+            stop: the exclusive upper bound. Rows whose attribute is None sort first, but never
+                match a bound.
 
         """
         if value is not _NO_VALUE and (attribute is None or (prefix, start, stop) != (None,) * 3):
@@ -197,7 +196,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         return Selection(self, attribute, value, (prefix, start, stop))
 
     def keys(self) -> KeysView[K]:
-        """Return a view of the keys, in their order. Like that of a dict, it can be reversed."""
+        """Return a sorted view of the keys. Like a dict view, it is reversible."""
         return _Keys(self)
 
     def values(self) -> ValuesView[V]:
@@ -205,7 +204,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
         return _Values(self)
 
     def items(self) -> ItemsView[K, V]:
-        """Return a view of the keys with their rows, in key order."""
+        """Return a view of the `(key, row)` pairs, in key order."""
         return _Items(self)
 
     def __getitem__(self, key: K) -> V:
@@ -358,9 +357,10 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
 @final
 class Selection(Generic[K, V, Cursor]):
-    """The rows that `Table.select` has selected. `len` counts them without reading them.
+    """The rows matched by `Table.select`. `len` counts them without reading them.
 
-    It is a view of the table, and cannot be sent to a client: let a query return a `page`.
+    A selection is a view of the table and cannot be sent to a client. Return a `page` from your
+    query instead.
     """
 
     __slots__ = ("_attribute", "_prefix", "_start", "_stop", "_table", "_value")
@@ -374,13 +374,13 @@ class Selection(Generic[K, V, Cursor]):
     def page(
         self, limit: int | None = None, *, after: Cursor | None = None, reverse: bool = False
     ) -> dict[K, V]:
-        """Return the first rows, in order.
+        """Return one page of the selected rows, in order.
 
         Args:
             limit: the maximum number of rows. None returns all.
-            after: the last row of the previous page, which may have been removed since. That is its
-                key, or `(value, key)` if the rows are ordered by an attribute.
-            reverse: begin with the last row, and go backwards.
+            after: the key of the previous page's last row, or `(value, key)` if the rows are
+                ordered by an attribute. The row need not exist any more.
+            reverse: start from the last row and go backwards.
 
         """
         entries = self._entries()

@@ -1,7 +1,7 @@
-"""The indexes of one table in this process. They are derived from its rows, and never stored.
+"""A table's in-process indexes, which are derived from its rows and never stored.
 
-Servers build them at their first use, and thus have different ones at any time. No result may
-depend on that, and no write may fail because of an attribute's index.
+Indexes are built on first use, so each server may have a different set. Results must never depend
+on which indexes exist, and an attribute's index must never make a write fail.
 """
 
 from __future__ import annotations

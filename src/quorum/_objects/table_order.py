@@ -1,7 +1,7 @@
 """The order of keys and of indexed values, and the sorted sequences that hold them.
 
-It is Python's own order, extended to the common values that `sorted` refuses or cannot order: None
-and NaN come first, a plain enum sorts by its value, a record without comparison methods by its
+This is Python's own order, extended to the common values that `sorted` rejects or cannot order:
+None and NaN come first, a plain enum sorts by its value, a record without comparison methods by its
 fields, and a frozenset by its sorted members.
 """
 

@@ -1,7 +1,7 @@
-"""The rules for the rows of a table: a snapshot can store them, and nobody can edit them.
+"""Enforces the rules for table rows: they must be serializable and immutable.
 
-A refusal is the result of a command, so it must be equal on all servers. Its text therefore names
-only fields and classes: the `repr` of a value may contain an address.
+A rejection is the command's result, so it must be identical on all servers. Its message therefore
+names only fields and classes: the `repr` of a value may contain an address.
 """
 
 from __future__ import annotations

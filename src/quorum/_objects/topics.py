@@ -1,7 +1,7 @@
-"""Notes what a query reads and what a command changes, so that a watch can rest in between.
+"""Tracks what queries read and commands change, so that unaffected watches need not rerun.
 
 A *topic* names a piece of a battery, such as one key, or one value of an index. The batteries
-report their topics here, and `quorum._objects.listeners` says when that is enough for a watch.
+report their topics here, and `quorum._objects.listeners` decides when that is enough for a watch.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Takes back what a command has written to tables, if the command raises an exception."""
+"""Rolls back a command's table writes if the command raises an exception."""
 
 from __future__ import annotations
 

@@ -2,6 +2,6 @@
 
     client -> driver -> core -> TCP (`quorum.net._client_port`) -> service -> server
 
-`core` is the whole client without I/O, and `drivers` run it on trio, on asyncio and in threads.
+`core` is the complete sans-IO client, and `drivers` run it on trio, on asyncio and in threads.
 `protocol` defines the messages. `methods` converts arguments and results.
 """

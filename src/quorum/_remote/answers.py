@@ -1,4 +1,4 @@
-"""Sends the answers to a batch in parts, so that a large or slow answer does not delay the rest."""
+"""Streams a batch's responses in parts, so that a large or slow one does not delay the rest."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client of a replicated object that is not a cluster member.
+"""A client for using a replicated object from outside the cluster.
 
 async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
     await counter.do(Counter.add, 5)
@@ -89,7 +89,7 @@ TLS_VARIABLES: Final = ("QUORUM_TLS_CERTIFICATE", "QUORUM_TLS_KEY", "QUORUM_TLS_
 
 @frozen
 class Status:
-    """The cluster as seen by a server that is in contact with the majority."""
+    """The cluster as seen by a server that is in contact with a quorum."""
 
     leader: NodeId | None
     term: Term
@@ -192,13 +192,13 @@ class EncodedQuery(NamedTuple):
 
 
 class Client(Generic[S]):
-    """A connection to a replicated object, or to a part of one. `connect` creates it.
+    """A connection to a replicated object or one of its parts. Created by `connect`.
 
-    Any task may use it. Calls go to one server, soon the leader, and are repeated at the others if
-    that one fails.
-    After the timeout of `connect` they raise `Unavailable`, or `Indeterminate` if a write is in
-    doubt. After its block they raise `Stopped`.
-    The first call after a restore or a recovery of the cluster raises `ClusterRecovered`.
+    Any task may use it. The client talks to one server at a time, soon moves to the leader, and
+    retries on another server if its own fails. When the `connect` timeout expires, calls raise
+    `Unavailable`, or `Indeterminate` if a write's outcome is unknown. After the `connect` block
+    exits, they raise `Stopped`. The first call after the cluster is restored or recovered raises
+    `ClusterRecovered`.
     """
 
     def __init__(
@@ -214,11 +214,12 @@ class Client(Generic[S]):
         If the caller is cancelled, the command is applied at most once, possibly later.
 
         Raises:
-            TypeError, ValueError: the cluster cannot take this command or these arguments.
-            CommandFailed: the method raised an exception, whose class the error has, too.
-            AppliedWithoutResult: it was applied, but its result cannot be sent.
-            Unavailable: it timed out, and nothing was written.
-            Indeterminate: it timed out, and may have been applied, or may yet be.
+            TypeError, ValueError: the cluster cannot accept this command or these arguments.
+            CommandFailed: the method raised an exception. The error is also an instance of that
+                exception's class.
+            AppliedWithoutResult: the command was applied, but its result cannot be sent.
+            Unavailable: the call timed out; nothing was written.
+            Indeterminate: the call timed out; the command may have been applied, or may still be.
 
         """
         return await self._shared.driver.run(self._write(command, args, kwargs))
@@ -236,21 +237,22 @@ class Client(Generic[S]):
         act: Callable[[Client[S]], Awaitable[R]],
         undo: Callable[[Client[S], R], Awaitable[object]],
     ) -> R:
-        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+        """Return the result of `act`, or pass it to `undo` if the caller has stopped waiting.
 
-        Use this for a command that takes something. Both functions run in trio, get a client whose
-        `do` has no timeout, and continue in the background after the caller has given up.
+        Use this for commands that acquire something. Both functions run in trio, receive a client
+        whose `do` has no timeout, and keep running in the background after the caller has given up.
         """
         return await self._claim(act, undo).wait()
 
     async def read(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Call a method that changes nothing on a server, and return its result (linearizable).
+        """Perform a linearizable read: call a read-only method on a server; return its result.
 
         Raises:
             TypeError: `query` is not a public method of the class. A lambda cannot be sent.
-            CommandFailed: the method raised an exception, whose class the error has, too.
+            CommandFailed: the method raised an exception. The error is also an instance of that
+                exception's class.
 
         """
         return await self._shared.driver.run(self._read(query, args, kwargs))
@@ -258,10 +260,10 @@ class Client(Generic[S]):
     async def look(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Like `read`, but stale: one server answers from its own copy, also without a majority.
+        """Perform a stale read from one server's local state. Works even without a quorum.
 
-        The result may lack acknowledged writes, and be older than an earlier one from another
-        server.
+        Unlike with `read`, the result may miss acknowledged writes, and may be older than a
+        previous result from another server.
         """
         result, _age = await self.look_with_age(query, *args, **kwargs)
         return result
@@ -269,10 +271,11 @@ class Client(Generic[S]):
     async def look_with_age(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> tuple[R, float]:
-        """Return the result of `look`, and its age in seconds: it lacks no write that is older.
+        """Return the result of `look` and an upper bound on its staleness, in seconds.
 
-        The age stays below about a second while the server reaches a majority, and grows otherwise.
-        It is infinite if it is unknown, as after a restart without a majority.
+        The result reflects every write older than this age. The age stays below about a second
+        while the server can reach a quorum, and grows otherwise. It is infinite if unknown, as
+        after a restart without a quorum.
         """
         return await self._shared.driver.run(self._look(query, args, kwargs))
 
@@ -285,12 +288,12 @@ class Client(Generic[S]):
     def watch(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> AsyncWatch[R]:
-        """Iterate over the results of `read`: the current one, and each later one that differs.
+        """Yield the result of `read`, now and whenever it changes.
 
-        Of several quick changes only the last may be seen. The watch waits through any outage,
-        during which its `connected` is false. Results never go back in time, also if the server
-        changes, unless the cluster is recovered or restored from a backup. It raises `Unavailable`
-        only if the servers refuse this client, as they do for a wrong secret.
+        Rapid changes may be coalesced. The watch survives outages, during which its `connected` is
+        false. Results never go back in time, even after a failover, unless the cluster is recovered
+        or restored from a backup. The watch raises `Unavailable` only if the servers reject this
+        client, for example because of a wrong secret.
 
         If the result is a list, a tuple or a dict of immutable rows, only changed rows are sent.
         """
@@ -303,7 +306,7 @@ class Client(Generic[S]):
         return EncodedQuery(known, keys, self._shared)
 
     def with_token(self, token: str) -> Client[S]:
-        """Return a client that shows this token to a `Guarded` class, on the same connection.
+        """Return a client that presents this token to a `Guarded` class, on the same connection.
 
         Each of its methods raises `Denied` if the class does not allow the request.
         """
@@ -324,10 +327,10 @@ class Client(Generic[S]):
         return status
 
     async def is_ready(self) -> bool:
-        """Return whether a server that was given to `connect` is ready; see `Server.is_ready`.
+        """Return whether a server passed to `connect` is ready; see `Server.is_ready`.
 
-        Under `quorum serve ... -- COMMAND` that is this machine's server, so answer a readiness
-        probe with this. Other calls would also succeed through the other machines.
+        Under `quorum serve ... -- COMMAND`, that is the local server, so use this for readiness
+        probes. Other calls would succeed even without it, by failing over to another machine.
         """
         shared, cluster = self._shared, self._shared.cluster
         cluster.refresh()
@@ -341,44 +344,46 @@ class Client(Generic[S]):
     async def add_member(self, name: NodeId, address: str) -> Index:
         """Add a server at `host:port` as a learner, and return the index of the change.
 
-        It becomes a voter once it has caught up. The errors are those of `Server.add_member`.
+        It is promoted to voter once it has caught up. Raises the same errors as
+        `Server.add_member`.
         """
         return await self._change("", name, address)
 
     async def remove_member(self, name: NodeId) -> Index:
-        """Remove a server from the cluster for good, and return the index of the change.
+        """Permanently remove a server from the cluster, and return the index of the change.
 
-        Its vote no longer counts when this returns. The errors are those of `Server.remove_member`.
+        Its vote no longer counts once this returns. Raises the same errors as
+        `Server.remove_member`.
         """
         return await self._change(name, "", "")
 
     async def replace_member(self, old: NodeId, new: NodeId, address: str) -> Index:
-        """Begin to replace a server by a new one at `host:port`; return the index of the change.
+        """Start replacing a server with a new one at `host:port`; return the change's index.
 
-        Stop the old one only when the new one is ready. `Server.replace_member` has the details.
+        Stop the old server only once the new one is ready. See `Server.replace_member` for details.
         """
         if not old or not new:
             raise ValueError("a server's name must not be empty")
         return await self._change(old, new, address)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
-        """Make this voter the leader, by default the one that has most of the log.
+        """Transfer leadership to this voter, or by default to the most up-to-date one.
 
-        It returns when that voter leads, and raises `ChangeRefused` if it cannot take over.
+        Returns once the target is the leader, or raises `ChangeRefused` if it cannot take over.
         """
         await self._ask("transfer", to or "", self._token)
 
     async def upgrade(self, version: int) -> None:
-        """Switch the cluster to this version of the class, for good, as `Server.upgrade` does.
+        """Irreversibly switch the cluster to this version of the class; see `Server.upgrade`.
 
-        Raises `ChangeRefused` unless all members and learners understand the version.
+        Raises `ChangeRefused` unless all members and learners support the version.
         """
         await self._ask("upgrade", version, self._token)
 
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
         """Save the cluster's state to a file on this machine; see `Server.backup`.
 
-        The timeout of `connect` limits the server's snapshot, but not the whole transfer.
+        The `connect` timeout applies to taking the snapshot, but not to the transfer as a whole.
         """
         shared = self._shared
         # A server keeps one snapshot open for each connection, so a backup has one of its own.
@@ -574,34 +579,36 @@ async def connect(
     open_stream: OpenStream | None = None,
     random: Random | None = None,
 ) -> AsyncIterator[Client[S]]:
-    """Use the replicated object of a cluster (`open_replica`) without being a member.
+    """Connect to a cluster's replicated object (`open_replica`) without becoming a member.
 
-    The first call opens the connection. The client learns further addresses from the servers.
+    The connection is opened on the first call. The client discovers other addresses from the
+    servers.
 
     Args:
-        servers: `host:port` of one or more servers, as in their `TcpLinks`. With `tls` write
-            `name=host:port`, unless the server's certificate contains the host name. A function
-            that returns them is called before each attempt to connect, in any of the client's
-            threads, so it must not wait. It may return none; calls then wait as in an outage.
-            By default `QUORUM_SERVERS`, which `quorum serve ... -- COMMAND` sets for that command,
-            together with the variables for its secret or its certificate.
-        state_type: the class of the replicated object, against which type checkers check the calls.
-            At run time it is needed only if generic classes contain more than plain values, as
+        servers: the `host:port` of one or more servers, as in their `TcpLinks`. With `tls`, use
+            `name=host:port` unless the server's certificate contains the host name. You can also
+            pass a function that returns the addresses. It is called before each connection attempt,
+            from any of the client's threads, and must not block. If it returns no addresses, calls
+            wait as in an outage. Defaults to `QUORUM_SERVERS`, which `quorum serve ... -- COMMAND`
+            sets for its command along with the variables for the secret or certificate.
+        state_type: the replicated object's class, which lets type checkers verify calls. At run
+            time it is needed only if generic classes contain more than plain values, as
             `Dict[str, Job]` does. Without it, calls with such values raise TypeError.
-        secret, secret_file: the cluster's secret, or a file with it; by default `QUORUM_SECRET` or
-            `QUORUM_SECRET_FILE`.
-        tls: a `Tls`, if the servers have certificate files instead. The certificate must name a
+        secret, secret_file: the cluster's secret, or a file containing it. Defaults to
+            `QUORUM_SECRET` or `QUORUM_SECRET_FILE`.
+        tls: a `Tls`, if the servers use certificate files instead. The certificate must name a
             member, or one of the servers' `Tls.clients`.
         timeout: seconds after which a call raises `Unavailable` or `Indeterminate`.
         idle_timeout: seconds without calls or watches after which the client closes its connection.
             The next call opens a new one. By default the client stays connected.
-        pin_cluster: by default the client refuses the servers of any cluster but the first one it
-            reached, because addresses get reused. With `False` it also follows a cluster that was
-            rebuilt from scratch, and reports that like a recovery, with `ClusterRecovered`.
-        open_stream: replaces TCP with a transport of your own (`quorum.net.CarriesClients`). This
-            function of trio gets a server's `host:port`, and returns a `trio.abc.Stream` or raises
-            `OSError`. Such a transport does its own encryption, and uses no secret or `tls`.
-        random: chooses the first server and the pauses; give one to make a simulation repeatable.
+        pin_cluster: by default, the client sticks to the first cluster that it reaches and rejects
+            servers from any other, because addresses get reused. With `False`, it also follows a
+            cluster that was rebuilt from scratch, raising `ClusterRecovered` as after a recovery.
+        open_stream: replaces TCP with a custom transport (`quorum.net.CarriesClients`). This trio
+            function takes a server's `host:port` and returns a `trio.abc.Stream` or raises
+            `OSError`. The transport handles its own encryption; the secret and `tls` are not used.
+        random: picks the first server and the retry delays. Pass one to make a simulation
+            reproducible.
 
     Raises:
         ConfigError: there is no address, or an address, the secret or the timeout is invalid.

@@ -1,8 +1,8 @@
-"""Applies the rules of a `Guarded` class to the writes of clients, and to operators' requests.
+"""Enforces a `Guarded` class's rules on client writes and operator requests.
 
-Each check follows a read barrier, so a right that was given or taken holds at once on all servers.
-For the exception see `quorum._objects.guarded`.
-Queries need nothing of this: `Query.run` checks them on the very state that they read.
+Each check follows a read barrier, so granting or revoking a permission takes effect immediately on
+all servers. See `quorum._objects.guarded` for the exception. Queries bypass this module:
+`Query.run` checks them against the same state that they read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Asks servers for their greetings, which they give also while they have no leader."""
+"""Collects the servers' handshake responses, which are available even without a leader."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""A server with the setting `join` finds its cluster at those addresses, and adds itself.
+"""Implements the `join` setting: a server finds its cluster at those addresses and adds itself.
 
-It does so as an ordinary client, so it needs the same rights as an operator. Only a server without
-data adds itself, and only once. So one that an operator has removed stays out.
+The server acts as an ordinary client, so it needs the same permissions as an operator. Only a
+server without data adds itself, and only once, so a server that an operator has removed stays out.
 
-A server with data compares its cluster with that of the seeds, and stops if they differ.
+A server with data checks that it belongs to the same cluster as the seeds, and stops if it does
+not.
 """
 
 from __future__ import annotations

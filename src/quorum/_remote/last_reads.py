@@ -1,4 +1,4 @@
-"""The last large results of a client's reads, so that the next answers can be patches."""
+"""Caches a client's latest large read results, so that later responses can be deltas."""
 
 from __future__ import annotations
 

@@ -1,25 +1,24 @@
-"""The messages between a client and a server: lists of plain values in CBOR, one in each frame.
+"""The client protocol. Each frame holds one message, a CBOR list of plain values.
 
     request  [number, operation, argument, ...]
     reply    [number, None, result]  or  [number, name of the error, its text]
 
-The reply for `CommandFailed` has its details as a fourth value.
+The reply for `CommandFailed` carries its details as a fourth value.
 
 A batch of calls is answered by a list of `[position, answer]`. Some of these may come before the
 reply, as `[number, "part", answers]`. An answer is bytes, or an error as in a reply but without the
-number, or None if the call was left out and must be repeated alone.
+number, or None if the call was left out and must be retried on its own.
 
-Each request of an operator has the client's token, which may be empty. A call contains its own.
+Each operator request carries the client's token, which may be empty. A call contains its own.
 
 A watch is `[number, "watch", call, digest of the last answer, whether to wait, ID of the read]`.
 Since version 4, the number of the watch and the place of its rows may follow. Then the answer may
 be a patch for the last one (`quorum._objects.rows`). The call of a read asks for the same as
 `WITH_BASE` and `[call, digest of the last answer, place of the rows]`.
 
-A client that has given up a watch sends `[another number, "cancel", number]`, and ignores both
-replies.
+A client that abandons a watch sends `[another number, "cancel", number]`, and ignores both replies.
 
-Replies come in any order. The first request is `hello`; `service` lists the other operations.
+Replies may arrive in any order. The first request is `hello`; `service` lists the other operations.
 With it, both ends offer their versions (`quorumkit._net.versions`). Later releases may add values:
 
     request  [0, "hello", oldest, newest, ...]
@@ -27,8 +26,8 @@ With it, both ends offer their versions (`quorumkit._net.versions`). Later relea
               its release, why it is not ready, the voters that it does not reach,
               why its state is not saved, ...]
 
-The leader is None if the server is behind. A client moves to the leader only if that has room,
-which means half of `CLIENTS_MAX`.
+The leader is None if the server is behind. A client moves to the leader only if the leader has
+spare capacity, meaning at most half of `CLIENTS_MAX`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The last results that watches and reads have got, so that the next answers can be patches."""
+"""Caches the latest results sent to watches and reads, so that later responses can be deltas."""
 
 from __future__ import annotations
 

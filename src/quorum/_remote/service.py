@@ -1,4 +1,4 @@
-"""The server's side: carries out the requests of clients.
+"""The server side of the client protocol, which executes client requests.
 
 Each request is one attempt. The client retries, and its session makes that safe (thesis 6.3).
 """
@@ -108,11 +108,12 @@ GREETING_SECONDS: Final = 0.1
 def accept_clients(
     server: Server | Facade[Any, Server], links: Link, machine: Replicated[Any] | None = None
 ) -> None:
-    """Let `quorum.connect` and `quorum members` reach a server of `open_server`.
+    """Let `quorum.connect` and `quorum members` reach a server from `open_server`.
 
-    The server may be one of `quorum.aio` or `quorum.blocking`, which have this function, too.
-    `open_replica` calls this by itself. Without its `machine`, clients can only manage members.
-    `links` are `TcpLinks`, or implement `quorum.net.CarriesClients`. Others accept no clients.
+    The server may also come from `quorum.aio` or `quorum.blocking`, which export this function too.
+    `open_replica` calls it automatically. Without `machine`, clients can only manage the
+    membership. `links` must be `TcpLinks` or implement `quorum.net.CarriesClients`; other links
+    accept no clients.
     """
     inner = server if isinstance(server, Server) else server.inner
     watches = None if machine is None else Watches(QueryRunner(inner, machine))

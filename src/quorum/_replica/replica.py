@@ -341,7 +341,7 @@ class Watch(Generic[R]):
 
     @property
     def connected(self) -> bool:
-        """False during an outage, in which the last result may be out of date."""
+        """False during an outage, when the last result may be stale."""
         return self._session.has_contact and self._server.leader is not None
 
     def __aiter__(self) -> Watch[R]:

@@ -89,12 +89,12 @@ class Server:
         return self._pending.propose(command)
 
     async def propose_many(self, commands: Sequence[bytes]) -> list[Any]:
-        """Replicate commands next to each other, in one round, and return all the results.
+        """Replicate commands as consecutive entries, in one round, and return all the results.
 
-        The leader accepts all of them or none. Unlike `propose` this leaves a `Failed`, or a
-        `WithoutResult`, in the list instead of raising it. If only some commands are known to be
-        applied, the text of `Indeterminate` gives their number. `Config.command_bytes_max` limits
-        their total size.
+        The leader accepts all the commands or none, and `Config.command_bytes_max` limits their
+        total size. Unlike `propose`, this returns any `Failed` or `WithoutResult` in the list
+        instead of raising. If only some commands are known to have been applied, the
+        `Indeterminate` message says how many.
         """
         if not commands:
             await trio.lowlevel.checkpoint()
@@ -111,11 +111,12 @@ class Server:
     async def read_barrier(self, *, lease: bool = False, max_age: float = 0.0) -> Index:
         """Wait until the local state machine has applied everything committed before this call.
 
-        A read of the machine after that is linearizable. Any server can be asked. Nothing is
-        written, so a retry is safe after every error. With `lease` this server answers without
-        messages while its lease lasts, and otherwise asks for one (see `Config.read_lease`). With
-        `max_age` the state may be that old, in seconds: a barrier that another reader here passed
-        since then suffices.
+        Reading the state machine afterwards is linearizable. This works on any server and writes
+        nothing, so it is safe to retry after any error.
+
+        With `lease`, this server responds locally while it holds a read lease, and requests one
+        otherwise (see `Config.read_lease`). `max_age` allows the state to be up to that many
+        seconds stale, by reusing a barrier that another local reader passed within that time.
 
         Most lease reads return without suspending the caller, so they are not trio checkpoints.
         """
@@ -158,20 +159,20 @@ class Server:
             raise
 
     async def change_members(self, members: Members, *, expected: Index | None = None) -> Index:
-        """Change the members of the cluster; return the index of the new configuration.
+        """Change the cluster's membership and return the index of the new configuration.
 
-        Any server can be asked; it forwards the request to the leader. `expected` is the index of
-        the configuration that the caller knows (`statistics().members_index`): if another one is
-        active, the change is refused.
+        Any server accepts the request and forwards it to the leader. `expected` makes it a
+        compare-and-set: the change is rejected unless the active configuration has that index
+        (`statistics().members_index`).
 
-        This makes exactly the change that you ask for. A voter that does not run yet thus lowers
-        the fault tolerance until it has caught up; `add_member` and `replace_member` avoid that.
+        The change is made exactly as requested, so adding a voter that is not running yet lowers
+        failure tolerance until it catches up. `add_member` and `replace_member` avoid this.
 
         Raises:
             ValueError: an address is invalid; nothing was changed.
             ChangeRefused: another change is in progress, `expected` does not match, or so many of
-                the remaining voters are down that the cluster would stop.
-            Overloaded: a new leader still waits for an answer of one of these voters; retry.
+                the remaining voters are down that the cluster would lose quorum.
+            Overloaded: a new leader has not heard from one of these voters yet; retry.
 
         """
         for name, address in members.addresses:
@@ -187,31 +188,33 @@ class Server:
     async def add_member(self, name: NodeId, address: str | None = None) -> Index:
         """Add a new server as a learner, and return the index of the change.
 
-        It becomes a voter by itself once it has caught up. Start it with an empty data directory.
-        `address` is where the others reach it (`host:port`). Raises `ValueError` if it is a member
-        already, or the address is a wildcard or another member's; and the errors of
-        `change_members`. Unlike that, it waits a while for another change that is in progress.
+        Start the server with an empty data directory. It is promoted to voter automatically once it
+        has caught up. `address` is the `host:port` at which its peers can reach it. Unlike
+        `change_members`, this waits a while for any change in progress to finish.
+
+        Raises `ValueError` if the server is already a member, or if the address is a wildcard or
+        belongs to another member. Also raises the same errors as `change_members`.
         """
         return await self._exchange_members(None, name, address)
 
     async def remove_member(self, name: NodeId) -> Index:
-        """Remove a server from the cluster for good; its vote no longer counts when this returns.
+        """Permanently remove a server. Its vote no longer counts once this returns.
 
-        Raises `ValueError` if it is not a member, or the only voter, and the errors of
-        `change_members`.
+        Raises `ValueError` if the server is not a member or is the only voter. Also raises the same
+        errors as `change_members`.
         """
         return await self._exchange_members(name, None, None)
 
     async def replace_member(self, old: NodeId, new: NodeId, address: str | None = None) -> Index:
-        """Begin to replace a server by a new one, and return the index of the change.
+        """Start replacing a server with a new one, and return the index of the change.
 
         The new server joins as a learner. The old one keeps its vote until the new one has caught
-        up and takes its place, so stop it only when the new one is ready. A learner is replaced at
-        once, by a learner. See `add_member` for the errors.
+        up and takes its place, so stop it only when the new one is ready. A learner is replaced
+        immediately, by another learner. See `add_member` for the errors.
 
-        A server that restarts under its name rejoins without this call, also with an empty disk or
-        at another address. Only if it knows no member's address, pass its name as both `old` and
-        `new` to tell the cluster where it is.
+        A server that restarts under the same name rejoins without this call, even with an empty
+        disk or a new address. The exception is a server that knows no member's address: pass its
+        name as both `old` and `new` to tell the cluster where it is.
         """
         return await self._exchange_members(old, new, address)
 
@@ -234,17 +237,18 @@ class Server:
     async def upgrade(self, version: int) -> None:
         """Switch the cluster to this version of the state machine (`StateMachine.version`).
 
-        The leader of `open_replica` does this by itself, once all servers run the same release.
+        With `open_replica`, the leader does this automatically once all servers run the same
+        release.
 
-        Raises `ChangeRefused` unless the machines of all members and learners understand the
-        version; its text names those that do not. The switch is complete when this returns, and
-        cannot be undone. Any server accepts the request, and repeating it is harmless.
+        Raises `ChangeRefused` unless all members and learners support the version; the message
+        names any that do not. The switch is complete when this returns, and cannot be undone. Any
+        server accepts the request, and it is idempotent.
 
-        A server that has just restarted needs a moment to find the leader and to report its new
-        version. So a refusal is raised only after four election timeouts.
+        A server that has just restarted needs a moment to find the leader and report its new
+        version, so `ChangeRefused` is raised only after four election timeouts.
 
-        Migrations are first rehearsed here, on the real state, while writes are paused. If one
-        fails, nothing changes, and this raises its error, which is also a `CommandFailed`.
+        Migrations are first rehearsed on this server's real state while writes are paused. If one
+        fails, nothing changes and this raises its error, which is also a `CommandFailed`.
         """
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
@@ -254,28 +258,29 @@ class Server:
         await upgrade(self._loop, version, founding=founding)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
-        """Transfer leadership to a voter, once it has the whole log (thesis 3.10).
+        """Transfer leadership to a voter once its log has caught up (thesis 3.10).
 
-        Call this on the leader. Without a name it chooses the voter that has most of the log and
-        answered last. Call this before you stop a leader, so that the others need not wait for an
-        election. A sole voter remains the leader.
+        Call this on the leader before stopping it, so that the others need not wait for an
+        election. By default it picks the most up-to-date voter, preferring the one that responded
+        most recently. A sole voter remains the leader.
 
-        It returns when the target leads. Otherwise it raises `ChangeRefused` or `NotLeader`.
+        Returns once the target is the leader, or raises `ChangeRefused` or `NotLeader`.
         """
         waiter = self._pending.transfer(to or self._best_successor())
         await waiter.wait()
 
     async def take_snapshot(self, *, keep_tail: bool = True) -> Index:
-        """Save the state now, as of the last entry applied here; return the index of that entry.
+        """Take a snapshot at the last locally applied entry, and return that entry's index.
 
         The log before that entry is deleted, so this server restarts quickly afterwards. The last
-        `Config.tail_entries` entries are kept for followers that lag, unless `keep_tail` is false.
-        Raise `SnapshotFailed` if the state cannot be saved, and `Stopped`.
+        `Config.tail_entries` entries are kept for lagging followers, unless `keep_tail` is false.
+        Raises `SnapshotFailed` if the state cannot be saved, and `Stopped` if the server has
+        stopped.
 
-        A large state takes long to save, so the timeout of `open_server` does not apply. But this
-        raises `DiskStalled` if a write of the log stalls, or if the disk needs longer for the
-        snapshot than five times `Config.disk_grace` plus a second for each MiB. The snapshot may
-        still be saved later.
+        Saving a large state takes time, so the `open_server` timeout does not apply. Instead, this
+        raises `DiskStalled` if a log write stalls, or if writing the snapshot takes longer than
+        five times `Config.disk_grace` plus one second per MiB. The snapshot may still be saved
+        later.
         """
         self._pending.raise_if_closed()
         if self.statistics().stalled:
@@ -297,12 +302,13 @@ class Server:
     async def backup(self, path: str | Path, *, disk: Disk | None = None) -> Index:
         """Save the state to a file for `quorum backup restore`; return the index of its last entry.
 
-        The file has all commands that were complete before this call. It replaces an existing file
-        only when it is complete. `disk` is a simulated disk, for tests. Raises `OSError`, and the
-        errors of `read_barrier` and `take_snapshot`.
+        The backup includes every command that completed before this call. An existing file is
+        replaced only once the new one is complete. `disk` is a simulated disk, for tests. May raise
+        `OSError`, or the same errors as `read_barrier` and `take_snapshot`.
 
         Raises:
-            FileExistsError: the file is the backup of another cluster; the new one is beside it.
+            FileExistsError: the existing file is a backup of another cluster. The new backup was
+                saved next to it.
 
         """
         mark, snapshot = await open_current_snapshot(self)
@@ -375,20 +381,20 @@ class Server:
         return self.amend_statistics(statistics) if self.amend_statistics else statistics
 
     async def is_ready(self) -> bool:
-        """Return whether this server does its part; answer a readiness probe with this.
+        """Return whether this server is a fully working member. Use it for readiness probes.
 
-        In a rollout, stop the next server only when this one is ready. `quorum.health.check` also
-        gives the reason.
+        During a rolling restart, wait until this server is ready before stopping the next.
+        `quorum.health.check` also reports why a server is not ready.
         """
         await trio.lowlevel.checkpoint()
         return health.check(self.statistics()).ready
 
     def counters(self) -> Counters:
-        """Return the driver's counters since it started."""
+        """Return the driver's counters, accumulated since startup."""
         return attrs.evolve(self._loop.counters)
 
     async def wait_applied(self, index: Index) -> None:
-        """Wait until the machine here has applied the entry at `index` (read your writes)."""
+        """Wait until the entry at `index` has been applied locally (read-your-writes)."""
         self._pending.raise_if_closed()
         await self._loop.applier.wait(index)
 
@@ -402,7 +408,7 @@ class Server:
     async def wait_role_change(self, after: Announce | None = None) -> Announce:
         """Wait for an announcement (role, term, leader) other than `after`, and return it.
 
-        Announcements in quick succession may be seen as one; the last is never missed.
+        Rapid announcements may be coalesced, but the latest is always delivered.
         """
         await trio.lowlevel.checkpoint()
         self._pending.raise_if_closed()

@@ -1,13 +1,13 @@
 """The schemas that a cluster has recorded, and the translation between them and our own.
 
-Annotations do not say which fields are new. So the log records the schemas of one release, the
-*active* one: at first that of the oldest founder, and later each release that all servers run (see
-`quorum._calls.releases`). During a rolling upgrade, all servers write commands, results and
-snapshots in the recorded schemas. A newer release leaves out the fields that it has added, and
-refuses calls that the active release could not read.
+Annotations do not say which fields are new, so the log records the schemas of one release, the
+*active* one: initially the oldest release among the initial members, and later each release that
+all servers run (see `quorum._calls.releases`). During a rolling upgrade, all servers write
+commands, results and snapshots in the recorded schemas. A newer release omits the fields that it
+has added, and rejects calls that the active release could not read.
 
 A release may also lack commands, fields or members that are recorded, because it has removed them
-or is an older one. The other servers then refuse such calls (see `quorum._objects.other_releases`).
+or is an older one. The other servers then reject such calls (see `quorum._objects.other_releases`).
 A server stops only at a snapshot with a value that it would lose (see
 `quorum._values.translation`), and names that value.
 """

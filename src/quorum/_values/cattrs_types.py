@@ -1,8 +1,8 @@
 """Converts typed values to and from CBOR with cattrs, for replicated objects.
 
-Dicts keep their order, since a machine may depend on it. Sets have none that two processes agree
-on, so they are written sorted by their elements' bytes: equal values have equal bytes. A field that
-a class does not know is refused, not skipped.
+Dicts keep their order, since a state machine may depend on it. Set order varies between processes,
+so sets are sorted by their elements' encodings, which gives equal values equal bytes. Unknown
+fields are rejected, not skipped.
 """
 
 from __future__ import annotations

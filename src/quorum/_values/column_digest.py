@@ -1,8 +1,8 @@
-"""The bytes by which replicas compare the columns of their states.
+"""The canonical encoding of columns, which replicas use to compare their states.
 
 Two releases may pack equal values into different columns, because their classes differ, or because
-one must translate its state as rows. So the bytes follow the recorded schema, not the layout: a
-column that is not split as the schema says is read, and is split here.
+one must translate its state as rows. The encoding therefore follows the recorded schema, not the
+layout: a column that is not split as the schema specifies is decoded and split here.
 """
 
 from __future__ import annotations

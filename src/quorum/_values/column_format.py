@@ -1,20 +1,20 @@
-"""The format of columns, in which snapshots and large answers hold many values.
+"""The columnar format that snapshots and large responses use for bulk values.
 
-A column has one field of many records, or the items of many containers. So a value costs a few
-steps of loops that run in C, and no call of a Python function. A column is one of these lists:
+A column holds one field of many records, or the items of many containers. Each value then costs a
+few iterations of C loops and no Python function calls. A column is one of these lists:
 
     ["rows", plain values]                    any values, each converted by its `Form`
     ["repeated", plain values, u16 numbers]   each distinct value once; no numbers if there is one
-    ["decimals", column of texts]
+    ["decimals", column of strings]
     ["optional", flags, column]               a byte for each value; then those that are not None
     ["records", {name: column}]
     ["tuples", [column, ...]]                 tuples of a fixed length
     ["lists", lengths, blocks of items]       a block is a column of at most `BLOCK` values
     ["dicts", lengths, blocks of keys, blocks of values]
 
-Columns describe themselves: `plain_of` turns them into what `Form.plain` returns, without knowing a
-type. The translation between releases works on that, and so does a reader whose classes differ.
-The columns depend only on the values, not on which of them are the same object.
+Columns are self-describing: `plain_of` turns them into what `Form.plain` returns, without knowing a
+type. Translation between releases uses that form, and so does a reader whose classes differ. The
+columns depend only on the values, not on which of them are the same object.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The table of types, which gives each annotation its layout.
+"""The type table, which maps each annotation to its layout.
 
-A layout says how values are stored, and when their classes prove that they come back unchanged
+A layout defines how values are stored, and when their classes prove that they survive a round trip
 (`quorum._values.layouts`). Arguments and results ask for that proof. Snapshots, digests and large
-answers are also packed into columns (`quorum._values.column_format`).
+responses are also packed into columns (`quorum._values.column_format`).
 
 A type that is missing here still works. Its values are decoded again and compared.
 """

@@ -105,21 +105,24 @@ def register_type(
     unstructure: Callable[[T], S],
     structure: Callable[[S], T],
 ) -> None:
-    """Add a class to the types of arguments, results and fields, with a pair of cattrs hooks.
+    """Register cattrs hooks for a custom class, allowing it in arguments, results and fields.
 
         register_type(ZoneInfo, str, str, ZoneInfo)
 
-    Call it on servers and clients before the class is used, best in the module of the replicated
-    class. Logs and snapshots contain the stored values, so later releases must still read them.
+    Call it on servers and clients before the class is used, ideally in the module that defines the
+    replicated class. Logs and snapshots contain the stored values, so later releases must still be
+    able to read them.
 
     Args:
-        kind: the class.
-        stored_as: any supported type. A dataclass can gain fields in later releases.
-        unstructure: returns the stored value. Equal objects must give the same one on all servers.
-        structure: returns an object that equals the original.
+        kind: the class to register.
+        stored_as: the stored representation, which may be any supported type. A dataclass can gain
+            fields in later releases.
+        unstructure: converts an object to its stored value. Equal objects must produce the same
+            value on all servers.
+        structure: converts a stored value back to an object equal to the original.
 
     Raises:
-        ConfigError: the class is already stored as another type.
+        ConfigError: the class is already registered with a different `stored_as`.
 
     """
     if kind in CUSTOM_TYPES and CUSTOM_TYPES[kind].stored_as != stored_as:

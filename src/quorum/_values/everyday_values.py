@@ -7,8 +7,7 @@ a value is *labelled*: it is written as a map whose only key says what it is.
     {"~defaultdict": [a default value, items]}
     {"~datetime": the converted time}            and the same for `date`, `time` and `timedelta`
 
-A function cannot be stored, so the factory of a `defaultdict` is stored as one value that it has
-made.
+A function cannot be stored, so the factory of a `defaultdict` is stored as a sample of its output.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The `@former_fields` decorator, which says what has become of the fields of an older release."""
+"""The `@former_fields` decorator, which declares renamed and removed fields."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ _MARK: Final = "__quorum_former_fields__"
 
 
 def former_fields(**fields: str | None) -> Callable[[C], C]:
-    """Declare the fields that a class had in an earlier release, each with its new name or None.
+    """Declare fields from an earlier release, mapping each to its new name, or None to drop it.
 
         @former_fields(mail="email", nickname=None)
         @dataclass
         class User:
             email: str
 
-    The stored values of `mail` become those of `email`. **The stored values of `nickname` are
-    dropped.** Without this declaration, a server refuses to start while a field that its class
-    lacks has another value than its default.
+    The stored values of `mail` are loaded into `email`. **The stored values of `nickname` are
+    dropped.** Without this declaration, a server refuses to start if a stored field is missing from
+    its class and holds a non-default value.
 
-    It works for each attrs class, dataclass and pydantic model that is stored or sent: a replicated
-    class, a value in it, or an argument. Keep the declaration for as long as you may restore a
-    backup of the earlier release.
+    The decorator works on any attrs class, dataclass or pydantic model that is stored or sent: a
+    replicated class, a value in it, or an argument. Keep the declaration for as long as you might
+    restore a backup of the earlier release.
     """
 
     def mark(kind: C) -> C:

@@ -1,4 +1,4 @@
-"""Results that never change, which need not be copied, or converted again for each call.
+"""Immutable results, which need not be copied or converted again for each call.
 
 Each read still runs its query, with all checks. Only the conversion of an unchanged result is
 saved, so nothing has to be invalidated, and no guarantee depends on this cache.
@@ -27,10 +27,10 @@ ENTRY_BYTES: Final = 256
 
 
 class Immutable:
-    """The base class of frozen records in which nothing ever changes, however deep inside.
+    """Base class for frozen records that are deeply immutable.
 
-    Callers share such a result instead of getting copies. While a query returns one that is made
-    of the very same objects, a server encodes it only once, and a client decodes it only once.
+    Callers share such a result instead of receiving copies. As long as a query's result consists of
+    the same objects, a server encodes it only once and a client decodes it only once.
     """
 
     __slots__ = ()

@@ -1,8 +1,8 @@
-"""The stored form of each kind of value, with a check by types that decoding would restore it.
+"""The stored form of each kind of value, with a type-based check that it survives a round trip.
 
-`quorum._values.columns` has the table that chooses a layout for each annotation. A layout never
-refuses a value because of its class. If the classes prove nothing, the value is converted by its
-`Form`, decoded again and compared, which takes several times as long.
+`quorum._values.columns` chooses a layout for each annotation. A layout never rejects a value
+because of its class. If the classes prove nothing, the value is converted by its `Form`, decoded
+again and compared, which takes several times as long.
 """
 
 from __future__ import annotations

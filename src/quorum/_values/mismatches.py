@@ -1,15 +1,15 @@
-"""Converts values that do not match their annotations, such as None in a field of the type `str`.
+"""Converts values that do not match their annotations, such as None in a `str` field.
 
-Python does not check what a command stores, and the command is acknowledged before a snapshot meets
-the value. So the value is kept as it is, with a label that names its class:
+Python does not check what a command stores, and the command is acknowledged before a snapshot
+encounters the value. The value is therefore kept as it is, with a label that names its class:
 
     {"~as": ["float", 0.5]}
 
-Everything around it has its usual form, so that it can be translated between releases. This is
-several times slower than a `Form`, and is used only after that has failed.
+Everything around it keeps its usual form, so that it can be translated between releases. This is
+several times slower than a `Form`, and is used only after the `Form` has failed.
 
-NumPy's scalars are kept too. They must not become Python's numbers, because those overflow, divide
-and print in another way, so that a restarted server would compute other results than the rest.
+NumPy scalars are preserved too. Python numbers overflow, divide and print differently, so
+converting them would make a restarted server diverge from the others.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Describes and converts pydantic's models, without importing pydantic.
+"""Describes and converts pydantic models without importing pydantic.
 
-A model is a record, as a dataclass is. It was validated when it was made, and is copied field by
-field without its validators, serializers and aliases: they may change a value a second time, look
-at the clock, or refuse in a later release what the log already contains.
+A model is a record, like a dataclass. It was validated on construction, and is copied field by
+field without its validators, serializers and aliases: they may change a value a second time, read
+the clock, or reject in a later release what the log already contains.
 """
 
 from __future__ import annotations

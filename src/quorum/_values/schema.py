@@ -2,9 +2,9 @@
 
 A schema is built from annotations, and can itself be encoded, so that servers and clients of
 different releases can tell each other what they know (see `quorum._values.translation`). It
-contains no names of classes, because those are not encoded either, except in the tags of a union.
+contains no class names, because those are not encoded either, except in the tags of a union.
 
-It is a table of nodes. A node refers to others by their positions, so types may be recursive.
+A schema is a table of nodes. A node refers to others by their positions, so types may be recursive.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Keeps an object that is stored in several places one object, in snapshots and in arguments.
+"""Preserves the identity of objects referenced from several places in a snapshot or arguments.
 
-Serialization writes such an object once for each place. So the places are written too, and after
-decoding all of them get the copy at the first one. An object that contains itself is refused.
+Serialization writes such an object once per reference, so the locations are recorded too. After
+decoding, all of them point to the first copy. Reference cycles are rejected.
 """
 
 from __future__ import annotations

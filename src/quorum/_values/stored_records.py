@@ -1,11 +1,11 @@
-"""Makes attrs classes and dataclasses from stored values, which their own code must not change.
+"""Rebuilds attrs classes and dataclasses without letting their code alter the stored values.
 
-A value is checked once, when the application makes it. A later release may add a validator, a
-converter or a `__post_init__`, and that must neither refuse nor change what is already stored.
+A value is validated once, when the application creates it. A later release may add a validator, a
+converter or a `__post_init__`, which must neither reject nor change what is already stored.
 
-The constructor is still called, because it may compute attributes that are no fields. But each
-field that it has changed gets its stored value back. If the constructor raises an error, the record
-is made without it.
+The constructor is still called, because it may compute attributes that are not fields. Any field
+that it changes is reset to its stored value. If the constructor raises an error, the record is
+built without it.
 
 A frozen attrs class that has only validators and converters computes no such attributes, so its
 constructor is skipped. Its converters still run, since they may choose the class of a value.

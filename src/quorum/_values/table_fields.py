@@ -23,7 +23,7 @@ ROOT: Final[ContextVar[tuple[object, Any] | None]] = ContextVar("root", default=
 
 
 class TableBase:
-    """Lets the modules on which `Table` is built recognize it."""
+    """A marker base class that lets lower-level modules recognize a `Table`."""
 
     __slots__ = ()
 

@@ -1,13 +1,13 @@
-"""Translates encoded values from the schema of one release to that of another.
+"""Translates encoded values from one release's schema to another's.
 
 A translation loses no data, unless the user has declared that it may:
 
-- A field that the target does not know is left out if it has its default. A reader that knows the
+- A field that the target does not know is omitted if it holds its default. A reader that knows the
   field fills that default in again.
-- A field is renamed or dropped as `@former_fields` says.
+- A field is renamed or dropped as `@former_fields` declares.
 - Any other value is kept if it means the same in the target. Otherwise it is `Untranslatable`.
 
-So whether two releases can work together depends on the values, not on the types alone. All values
+Compatibility between two releases thus depends on the values, not on the types alone. All values
 here are *plain*: converted to the types that CBOR supports, but not yet encoded.
 """
 

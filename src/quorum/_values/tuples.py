@@ -1,4 +1,4 @@
-"""Keeps tuples apart from lists where no annotation does. CBOR has one kind of array for both."""
+"""Distinguishes tuples from lists where no annotation does. CBOR encodes both as arrays."""
 
 from __future__ import annotations
 

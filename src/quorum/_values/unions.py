@@ -2,8 +2,8 @@
 
 Classes are recognized by their fields, and by the values of `Literal` fields. Where that is not
 possible, the encoding has one more key, the *tag*, which contains the name of the class. Any other
-member, such as a date beside a text, is *wrapped* if it could be mistaken: it becomes a map whose
-only key is its tag.
+member, such as a date in a union with `str`, is *wrapped* if it would be ambiguous: it becomes a
+map whose only key is its tag.
 """
 
 from __future__ import annotations

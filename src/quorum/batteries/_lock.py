@@ -3,21 +3,21 @@
 async with hold(lock) as token: ...        # this block alone, once
 async with hold(locks, name="pump"): ...   # one of many locks, by name
 
-**The lease** frees the lock when its holder crashes. It lasts for some seconds of cluster time, and
-is renewed while the block runs. If the holder cannot renew it in time, its block is cancelled
-shortly before another client can acquire the lock. A thread cannot be cancelled, and calls
-`token.check()` instead. This depends on the clocks, and stops no request in flight.
+**The lease** frees the lock when its holder crashes. It is measured in cluster time and is renewed
+while the block runs. If the holder cannot renew it in time, its block is cancelled shortly before
+another client can acquire the lock. A thread cannot be cancelled, so it calls `token.check()`
+instead. This protection relies on clocks, and cannot stop requests already in flight.
 
 **The fencing token** makes the lock safe. It increases with each holder. Send it with each request
 to the protected resource, which must reject tokens below the highest one it has seen.
 
-**Waiters form a queue,** and get the lock in the order of their requests. A waiter renews its place
-as a holder renews its lease, so the others can pass a waiter that has died.
+**Waiters form a queue** and acquire the lock in request order. A waiter renews its place just as a
+holder renews its lease, so a dead waiter can be skipped.
 
-**A recovered cluster** may have forgotten a holder, which runs on until its lease ends. So `hold`
-starts no block for `RECOVERY_WAIT` after the recovery. A client renews often enough to notice the
-recovery in that time, however long its lease is. All tokens from before are revoked, and the new
-ones are higher.
+**A recovered cluster** may have forgotten a holder, which keeps running until its lease expires.
+`hold` therefore starts no block for `RECOVERY_WAIT` after the recovery. A client renews often
+enough to notice the recovery in that time, however long its lease is. All earlier tokens are
+revoked, and the new ones are higher.
 """
 
 from __future__ import annotations
@@ -91,14 +91,14 @@ PAUSE_SECONDS_MIN: Final = 0.25
 
 
 class LeaseLost(QuorumError):
-    """The lease could not be renewed in time: the block was cancelled, others may have the lock."""
+    """The lease was not renewed in time. The block was cancelled, and others may hold the lock."""
 
 
 class Token(int, Leased):
-    """The fencing token of a lock that `hold` has acquired. Use it as any other integer."""
+    """The fencing token of a lock acquired by `hold`. It behaves like any other integer."""
 
     def __new__(cls, number: int, deadline: float = inf) -> Self:  # noqa: ARG004 - for `__init__`
-        """Make a token whose holder may rely on the lock until `deadline`, on trio's clock."""
+        """Create a token whose holder may rely on the lock until `deadline`, on trio's clock."""
         return super().__new__(cls, number)
 
     def __init__(self, number: int, deadline: float = inf) -> None:  # noqa: ARG002 - for `__new__`
@@ -122,7 +122,7 @@ class Token(int, Leased):
             )
 
     def end(self) -> None:
-        """Let `check` raise from now on."""
+        """Make `check` raise from now on."""
         self._why_ended = self._why_ended or self._explain_end()
         super().end()
 
@@ -145,7 +145,7 @@ class Token(int, Leased):
     def wait(self, seconds: float = inf) -> None:
         """Sleep in a thread, but raise `LeaseLost` as soon as the lock is no longer held.
 
-        Use it in place of `time.sleep`, so that a job stops at once when its program does.
+        Use this instead of `time.sleep`, so that a job stops promptly when its program shuts down.
         """
         self.wait_until_over(seconds)
         self.check()
@@ -160,15 +160,15 @@ class Lock:
     holder: str = ""
     """The holder's name, for display."""
     until: float = 0.0
-    """End of the lease, in cluster time."""
+    """When the lease expires, in seconds of cluster time."""
     recovered_at: float | None = None
     """The cluster time of the cluster's last recovery."""
     waiters: dict[int, float] = field(factory=dict)
-    """The queue: each waiter's ticket, and the cluster time from which others may pass it."""
+    """The queue: each waiter's ticket, and the cluster time after which it may be skipped."""
 
     @command
     def acquire(self, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
-        """Take the lock if it is free or its lease has ended, unless other callers wait for it.
+        """Acquire the lock if it is free or its lease has expired, unless others are waiting.
 
         Return `(token, 0)` on success, or else `(0, seconds until the current lease expires)`.
         Just after a recovery it is `(token, seconds for which a forgotten holder may still run)`.
@@ -181,8 +181,8 @@ class Lock:
     ) -> tuple[int, float, int]:
         """Like `acquire`, but a caller that does not get the lock keeps a place in the queue.
 
-        The third result is the ticket for that place, or 0 with the lock. Pass 0 at first, and then
-        repeat the call with the ticket well within `lease` and `PLACE_SECONDS_MAX`.
+        The third result is the ticket for that place, or 0 if the lock was acquired. Pass 0 on the
+        first call, then call again with the ticket well within `lease` and `PLACE_SECONDS_MAX`.
         """
         ticket = ticket or at.index
         # A waiter that is only a little late keeps its place, unless another one passes it.
@@ -214,7 +214,7 @@ class Lock:
         return True
 
     def is_free(self) -> bool:
-        """Return True if the lock has no holder and no waiter. An expired one still counts."""
+        """Return True if the lock has no holder and no waiters, not even expired ones."""
         return not self.token and not self.waiters
 
     def is_turn_of(self, ticket: int) -> bool:
@@ -456,17 +456,16 @@ def hold(
 def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE) -> Any:
     """Acquire the lock, run the block with the fencing token, and release the lock.
 
-    Callers get the lock in the order of their requests. A caller that is cancelled while it waits
-    takes nothing, and delays no other. The lock is released only after the block has ended.
-    During an outage, the release follows when a majority answers again.
-    The lock is not reentrant: a block that asks for it again waits for ever.
+    Callers acquire the lock in request order. A caller that is cancelled while waiting acquires
+    nothing and delays nobody. The lock is released only after the block exits or, during an outage,
+    once a quorum is available again. It is not reentrant: a block that requests it again deadlocks.
 
-    With `quorum.blocking` write a plain `with`. A thread cannot be cancelled, so it calls
-    `token.check()` before each step, and gets the errors when its block ends.
+    With `quorum.blocking`, use a plain `with`. A thread cannot be cancelled, so it should call
+    `token.check()` before each step. The errors below are raised when its block exits.
 
     Args:
         lock: a replica or a client of `Lock` or `Locks`, for trio, asyncio or threads.
-        name: selects one lock of `Locks`.
+        name: the lock's name within `Locks`.
         holder: the holder's name, for display; by default the server's name, or "client".
         lease: seconds until the lock expires if the holder crashes. It must be much longer than an
             election, or a leader change loses the lock.
@@ -474,9 +473,9 @@ def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float =
     Raises:
         LeaseLost: the lease could not be renewed in time. The block was cancelled.
             Also raised before the block if the lease is too short for the cluster's round trips.
-        ClusterRecovered: a client has found its cluster recovered. The block was cancelled, unless
-            it had ended.
-        ValueError: the lease is not above 0.
+        ClusterRecovered: the client detected that its cluster was recovered. The block was
+            cancelled if it was still running.
+        ValueError: the lease is not positive.
         Stopped: the local server has stopped. The block was cancelled.
 
     """

@@ -110,7 +110,7 @@ class Announcement:
 
 @frozen
 class Hello:
-    """The first frame each way: the sender, its cluster, and the purpose of the connection."""
+    """The handshake frame: the sender, its cluster and the connection's purpose."""
 
     cluster: str
     """The cluster's name."""

@@ -162,7 +162,10 @@ class Storage(Protocol):
         ...
 
     async def save_applied(self, record: bytes) -> None:
-        """Replace the applied record durably; the end of a longer one may stay. Raise `OSError`."""
+        """Durably replace the applied record. May raise `OSError`.
+
+        If the previous record was longer, its trailing bytes may remain.
+        """
         ...
 
     def note_applied(self, beginning: bytes) -> None:

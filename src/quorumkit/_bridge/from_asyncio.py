@@ -264,7 +264,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         return OPEN.pop(self, False) and await self._manager.__aexit__(*error)
 
     async def open(self) -> T:
-        """Return what `async with` would give, and keep it open until `close`.
+        """Enter the context manager and return its value. It stays open until `close`.
 
         A task of its own runs the block, so a failure cancels no task of the application.
         """

@@ -41,9 +41,9 @@ class Opening(AbstractContextManager[T]):
         return OPEN.pop(self, False) and self._manager.__exit__(*error)
 
     def open(self) -> T:
-        """Return what the `with` statement would give, and keep it open until `close`."""
+        """Enter the context manager and return its value. It stays open until `close`."""
         return self.__enter__()
 
     def close(self) -> None:
-        """Do what the end of the block would do. Further calls have no effect."""
+        """Exit the context manager. Further calls have no effect."""
         self.__exit__(None, None, None)

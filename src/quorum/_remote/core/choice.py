@@ -1,9 +1,9 @@
-"""When a client dials, and which server.
+"""Decides when a client dials, and which server.
 
-A client begins at any server (`quorumkit._dialler` shuffles them). Once it has made some calls it
+A client starts with a random server (`quorumkit._dialler` shuffles them). After a few calls, it
 moves to the leader, which saves a hop for each call. A client that only watches stays where it is,
-so watches spread over the servers. A client never gives up a working connection before the next
-one has passed its handshake, so an address that it cannot reach costs it nothing.
+so watches spread over the servers. A client never gives up a working connection before the next one
+has completed its handshake, so an unreachable address costs nothing.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The state machine of a client: it sends each request until it has an answer or its time is over.
+"""The client state machine, which retries each request until it gets a response or times out.
 
-A driver reports what has happened through the public methods. After that it calls `step` until
-there are no more effects, and it calls `step` at `deadline` in any case.
+A driver reports events through the public methods, then calls `step` until there are no more
+effects. It must also call `step` at `deadline`.
 
 A request is always in one of these places:
 

@@ -1,7 +1,7 @@
 """A client's knowledge of its cluster.
 
-A client of asyncio or of threads has a second core in the trio thread, which renews its locks.
-Both cores share these objects. That needs no lock, because each value is replaced as a whole.
+An asyncio or threaded client has a second core in the trio thread, which renews its locks. Both
+cores share these objects. That needs no lock, because each value is replaced atomically.
 """
 
 from __future__ import annotations

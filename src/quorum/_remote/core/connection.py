@@ -1,7 +1,7 @@
 """A client's end of one connection, as bytes in and bytes out: TLS, frames and the handshake.
 
 The connection itself decides whether its server has gone silent. It counts calls of `check` instead
-of seconds. So a process that was suspended does not give the server up before it has read the data
+of seconds, so a process that was suspended does not give up on the server before reading the data
 that arrived meanwhile.
 """
 

@@ -1,4 +1,4 @@
-"""A *call* is what one caller waits for. A *request* carries calls, and is repeated as a whole."""
+"""A *call* is what one caller waits for. A *request* carries calls, and is retried as a whole."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 A write keeps its number for all attempts, and the servers apply each number once
 (`quorum._machine.sessions`). A client sends no keepalives for its session. If it has not written
-for long, it opens another session.
+for a long time, it opens a new session.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The part that all drivers of a client share: performing the effects of its core."""
+"""The code shared by all client drivers, which performs the core's effects."""
 
 from __future__ import annotations
 

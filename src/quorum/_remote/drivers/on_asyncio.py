@@ -1,4 +1,4 @@
-"""A client directly on the application's asyncio loop, without any other thread."""
+"""A client driver that runs directly on the application's asyncio loop, with no extra thread."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """A client for threads, in which the callers themselves write to the socket and read from it.
 
 One of the waiting callers is the *reader*: it waits for the sockets, and wakes the others when
-their answers have come. So a lone caller needs no other thread for a call. A timer thread sends
-keepalives and follows the members, also while there are no calls. One lock guards everything, and
+their responses arrive, so a lone caller needs no other thread for a call. A timer thread sends
+keepalives and tracks the membership, even while there are no calls. One lock guards everything, and
 nobody waits for the network while holding it.
 """
 

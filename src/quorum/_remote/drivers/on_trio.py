@@ -1,4 +1,4 @@
-"""A client on trio."""
+"""The client driver for trio."""
 
 from __future__ import annotations
 
