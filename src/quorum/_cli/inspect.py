@@ -1,4 +1,4 @@
-"""Describe a server's data directory without modifying it: `quorum inspect DIRECTORY`.
+"""Describe a server's data directory: `quorum inspect DIRECTORY`. Changes nothing.
 
 Prints the journal segments, the snapshots, the state that a restart would recover, and any
 corruption. `--records` also lists every record. If the server is running, its last record may

@@ -27,7 +27,7 @@ With it, both ends offer their versions (`quorumkit._net.versions`). Later relea
               why its state is not saved, ...]
 
 The leader is None if the server is behind. A client moves to the leader only if the leader has
-spare capacity, meaning at most half of `CLIENTS_MAX`.
+spare capacity, meaning at most half of `CLIENTS_MAX` clients.
 """
 
 from __future__ import annotations

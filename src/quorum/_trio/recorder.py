@@ -1,9 +1,9 @@
 """Records what a server has applied, so that `replay_check` can verify the replay after a crash.
 
-The record is written before any caller gets a result. It has a checksum of the results, but that
-alone proves little, because many commands return None. So the record also has a digest of the
-state. While the state is small and writes are few, every write gets a digest. Otherwise the record
-gets the digests that the `DigestTaker` takes about a second after a write.
+The record is written before any caller gets a result. It contains a checksum of the results, but
+that alone proves little, because many commands return None, so it also contains a state digest.
+While the state is small and writes are infrequent, every write gets a digest. Otherwise the record
+uses the digests that the `DigestTaker` takes about a second after a write.
 
 A single server takes the digest before it answers. In a cluster, a server answers first: an earlier
 digest would protect nothing, because after a crash the next leader may be a follower that has not

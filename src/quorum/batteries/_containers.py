@@ -148,7 +148,7 @@ class Queue(Generic[V]):
 
     @command
     def put(self, item: V) -> int:
-        """Append an item and return the new length. Raise ValueError if it exceeds 8 MiB."""
+        """Append an item and return the new length. Raise ValueError for items over 8 MiB."""
         if not fits_into_result(item):
             raise ValueError(
                 "the item takes more than 8 MiB, so `take` could not return it: store its data "

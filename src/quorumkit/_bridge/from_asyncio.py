@@ -266,7 +266,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
     async def open(self) -> T:
         """Enter the context manager and return its value. It stays open until `close`.
 
-        A task of its own runs the block, so a failure cancels no task of the application.
+        The block runs in its own task, so a failure does not cancel any application task.
         """
         opened: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
