@@ -1,17 +1,17 @@
-"""Measure the commands and queries of a replicated class, on three durable servers on this machine.
+"""Benchmark a replicated class's commands and queries on three local, durable servers.
 
     quorum bench shop:Shop
     quorum bench shop:Shop "restock(f'item-{n % 1000}', 5)" "count('item-1')" --plot shop.svg
 
-Write each call as in Python. Its arguments may use the names in the module of the class, and `n`,
-which counts the calls from 0. "stock.count()" calls a part of the object. Without calls, all
-commands and public methods are measured that need only texts, numbers, booleans or bytes.
+Write each call in Python syntax. Arguments may use any name in the class's module, and `n`, which
+numbers the calls from 0. "stock.count()" calls a part of the object. If you give no calls, the
+benchmark covers all commands and public methods that need only strings, numbers, booleans or bytes.
 
-Each caller is an asyncio task that awaits `do` or `read` in a loop. The calls are measured in their
-order on one cluster, so a query finds what the commands before it have written. The servers are
-processes with the default settings. They and their data are removed at the end.
+Each caller is an asyncio task that awaits `do` or `read` in a loop. The calls are measured in order
+on the same cluster, so a query sees what earlier commands wrote. The servers are separate processes
+with default settings. They are stopped and their data is deleted afterwards.
 
-The exit status is 1 if a call that you have named raises an error, or nothing could be measured.
+The exit status is 1 if a call that you specified raises an error, or if nothing could be measured.
 """
 
 from __future__ import annotations
@@ -185,15 +185,15 @@ def _directory(text: str) -> Path:
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add = parser.add_argument
-    add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
+    add("state", metavar="MODULE:CLASS", help="the class, or a function that returns an instance")
     add("calls", nargs="*", metavar="CALL", help="a command or a query with its arguments")
     add("--callers", type=numbers, default="1,16,256", metavar="N,...", help="default: 1,16,256")
-    add("--seconds", type=_seconds, default=2.0, help="for each row; default: 2")
-    add("--at", choices=PLACES, default="leader", help="where the callers are; default: leader")
+    add("--seconds", type=_seconds, default=2.0, help="duration of each measurement; default: 2")
+    add("--at", choices=PLACES, default="leader", help="where the callers run; default: leader")
     add(
         "--data-dir",
         type=_directory,
         default=tempfile.gettempdir(),
         help="a directory on the disk to measure; the default, %(default)s, may be in memory",
     )
-    add("--plot", type=plot_file, metavar="FILE", help=".svg, .png or .pdf; needs the extra `plot`")
+    add("--plot", type=plot_file, metavar="FILE", help=".svg, .png or .pdf; needs the `plot` extra")
