@@ -58,8 +58,8 @@ def lease_ends_with_the_cancellation(patch):
     """A lease is not renewed while its cancelled block is still running."""
     keep = lock._keep
 
-    def unshielded(one, token, asked, block, _until_the_end):
-        return keep(one, token, asked, block, trio.CancelScope())
+    def unshielded(holder, _until_the_end):
+        return keep(holder, trio.CancelScope())
 
     patch.setattr(lock, "_keep", unshielded)
 

@@ -1,19 +1,13 @@
 """The side of the process in `keep`; `catalog._registry.kept` has that of the servers.
 
-A block counts its row as lost a little before it can expire; see `catalog._client.renewal`. An
+A block counts its row as lost a little before it can expire; see `quorumkit._tasks.leased`. An
 exclusive block then ends. Any other goes on renewing, and writes its row again if that is gone.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import (
-    AbstractContextManager,
-    asynccontextmanager,
-    contextmanager,
-    nullcontext,
-    suppress,
-)
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from logging import INFO, WARNING
 from math import inf
@@ -24,7 +18,7 @@ from uuid import uuid4
 import trio
 from attrs import evolve
 
-from catalog._client.renewal import PAUSE_SECONDS, RELEASE_SECONDS, Renewal, release_soon
+from catalog._client.renewal import PAUSE_SECONDS, PAUSED, RELEASE_SECONDS, holder_for, release_soon
 from catalog._log import log_event
 from catalog._registry.kept import NOT_HELD, Holder, Holders, RowHeld
 from catalog._servers.servers import Servers
@@ -62,22 +56,19 @@ class KeptRow(Generic[Row]):
         self.key = ""
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)
-        self._ttl, self._lease, self._reason = inf, Leased(-inf), ""
-        renew = partial(self._change_hold, Holders.renew)
-        self._renewal = Renewal(self._name, renew, self._extend, RENEW_SHARE)
-        self._renewing = trio.CancelScope()
+        self._start_lease(ttl=0.0, sent=-inf)
         self._block_ended = trio.Event()
 
     def seconds_left(self) -> float:
         """Return the time for which the row will not expire, even without another renewal."""
-        return self._lease.seconds_left()
+        return self._renewal.lease.seconds_left()
 
     @property
     def lost(self) -> str:
         """The reason why the row may be gone at present; empty while it is kept."""
         if self.seconds_left():
             return ""
-        reason = self._reason or f"it was not renewed in time: {self._renewal.problem}"
+        reason = self._reason or f"it was not renewed in time: {self._renewal.problem or PAUSED}"
         return f"row {self.key!r} of {self._command.__qualname__} is not kept; {reason}"
 
     def check(self) -> None:
@@ -111,10 +102,12 @@ class KeptRow(Generic[Row]):
     async def block(self, nursery: trio.Nursery, random: Random) -> AsyncIterator[KeptRow[Row]]:
         """Keep the row during a block; see `BaseCatalog.keep`."""
         try:
-            sent = await self._take(random)
-            async with background_task(nursery, partial(self._keep, sent, random)):
-                with self._guarded():
+            await self._take(random)
+            async with background_task(nursery, partial(self._keep, random)):
+                with self._renewal.guard(self) if isinstance(self, Leased) else nullcontext():
                     yield self
+                if self._holder.exclusive:
+                    self.check()
         finally:
             is_lost = self._holder.exclusive and bool(self.lost)
             self._lose(ENDED)
@@ -128,16 +121,15 @@ class KeptRow(Generic[Row]):
     def _name(self) -> str:
         return f"a row of {self._command.__qualname__}"
 
-    def _guarded(self) -> AbstractContextManager[None]:
-        return nullcontext()
-
-    def _extend(self, sent: float) -> None:
-        self._lease, self._reason = Leased(sent + SAFE_SHARE * self._ttl), ""
+    def _start_lease(self, ttl: float, sent: float) -> None:
+        renew = partial(self._change_hold, Holders.renew)
+        self._renewal = holder_for(self._name, renew, sent, ttl, RENEW_SHARE, safe_share=SAFE_SHARE)
+        self._ttl, self._reason = ttl, ""
 
     def _lose(self, reason: str) -> None:
-        self._reason = reason
-        self._lease.end()
-        self._renewing.cancel()
+        if self.seconds_left() or not self._holder.exclusive:  # a final loss keeps its first reason
+            self._reason = reason
+        self._renewal.lose()
 
     async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
         """Renew or release the hold. With access control that is denied once it has ended."""
@@ -152,20 +144,19 @@ class KeptRow(Generic[Row]):
         self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=begins)
         await self._servers().do(self._command, row, self._holder)
 
-    async def _keep(self, sent: float, random: Random) -> None:
+    async def _keep(self, random: Random) -> None:
         """Renew the row, and write it again whenever the servers have lost it."""
         try:
             while True:
-                with self._renewing:
-                    await self._renewal.run(self._ttl, sent)
+                await self._renewal.run()
                 self._lose(REMOVED)
                 if self._holder.exclusive:
                     return
-                sent = await self._take_again(random)
+                await self._take_again(random)
         finally:
             self._lose(ENDED)
 
-    async def _take_again(self, random: Random) -> float:
+    async def _take_again(self, random: Random) -> None:
         outage = Outage()
         while True:
             if outage.failed(self._reason, trio.current_time()):
@@ -177,8 +168,8 @@ class KeptRow(Generic[Row]):
                 self._reason = str(error)
                 await trio.sleep(RENEW_SHARE * self._ttl)
 
-    async def _take(self, random: Random) -> float:
-        """Write the row, as soon as that is possible; return the time at which it was sent."""
+    async def _take(self, random: Random) -> None:
+        """Write the row, as soon as that is possible."""
         outage, pause = Outage(), pauses(*PAUSE_SECONDS, random)
         while True:
             sent, rival = trio.current_time(), ""
@@ -186,7 +177,7 @@ class KeptRow(Generic[Row]):
                 if await self._begin(sent):
                     if outage.ended():
                         log_event(WARNING, "row_held", "row %(key)r is held now", key=self.key)
-                    return sent
+                    return
                 problem = "the servers answer slowly"
             except RowHeld as held:
                 problem, rival = f"another process holds it ({held.detail})", held.rival
@@ -209,8 +200,8 @@ class KeptRow(Generic[Row]):
             raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
         if hold is None or seconds > 2 * RENEW_SHARE * hold.ttl:
             return False
-        self.key, self._ttl, self._renewing = hold.key, hold.ttl, trio.CancelScope()
-        self._extend(sent)
+        self.key = hold.key
+        self._start_lease(hold.ttl, sent)
         return True
 
     async def _wait_for_end_of(self, rival: str) -> None:
@@ -241,21 +232,3 @@ class ExclusiveRow(Leased, KeptRow[Row]):
         Leased.__init__(self, inf)
         KeptRow.__init__(self, servers, command, row)
         self._holder = evolve(self._holder, exclusive=True)
-        self._scope = trio.CancelScope()
-
-    @contextmanager
-    def _guarded(self) -> Iterator[None]:
-        with self._scope:
-            yield
-        self.check()
-
-    def _extend(self, sent: float) -> None:
-        if self.seconds_left():
-            self.deadline = self._scope.deadline = sent + SAFE_SHARE * self._ttl
-
-    def _lose(self, reason: str) -> None:
-        if self.seconds_left():
-            self._reason = reason
-        self.end()
-        self._scope.cancel()
-        self._renewing.cancel()

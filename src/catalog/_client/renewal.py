@@ -1,22 +1,19 @@
-"""The loop that renews a session or a kept row.
-
-The servers end a lease no sooner than its time to live after they have received the last renewal.
-So its holder counts from the moment at which it *sent* the last one that succeeded (Chubby's
-session lease; Burrows 2006, section 2.8).
-"""
+"""Renewal and release, as far as they are the same for sessions and kept rows."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from logging import INFO
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
-from attrs import define
 
 from catalog._log import log_event
 from catalog.errors import CatalogError
+from quorumkit._tasks.leased import LeaseHolder
+
+Renew: TypeAlias = Callable[[], Awaitable[object]]
 
 RETRY_SHARE: Final = 1 / 20
 """The part of the time to live after which a failed renewal is repeated."""
@@ -28,38 +25,21 @@ PAUSED: Final = "this process was paused or busy. A longer `ttl=` outlasts that"
 """The reason for a late renewal if no request has failed."""
 
 
-@define
-class Renewal:
-    """Renews one lease."""
+def holder_for(
+    name: str, renew: Renew, sent: float, ttl: float, renew_share: float, *, safe_share: float
+) -> LeaseHolder:
+    """Return a holder that logs each failed renewal. The shares are fractions of `ttl`."""
 
-    _name: str
-    _renew: Callable[[], Awaitable[object]]
-    """Sends one renewal. Its result is false if the lease has ended."""
-    _extend: Callable[[float], None]
-    """Gets the time at which a successful renewal was sent."""
-    _share: float
-    """The part of the time to live after which the lease is renewed."""
-    problem: str = PAUSED
-    """Why the latest renewal has not succeeded."""
+    async def request() -> object:
+        try:
+            return await renew()
+        except CatalogError as error:
+            text = "%(lease)s was not renewed: %(error)s"
+            log_event(INFO, "not_renewed", text, lease=name, error=str(error))
+            raise
 
-    async def run(self, ttl: float, sent: float) -> None:
-        """Renew a lease that was asked for at `sent`, until the servers say that it has ended."""
-        due, self.problem = sent + self._share * ttl, PAUSED
-        while True:
-            await trio.sleep_until(due)
-            sent = trio.current_time()
-            if self.problem == PAUSED:
-                self.problem = "no leader has answered"
-            try:
-                if not await self._renew():
-                    return
-            except CatalogError as error:
-                due, self.problem = trio.current_time() + RETRY_SHARE * ttl, str(error)
-                text = "%(lease)s was not renewed: %(error)s"
-                log_event(INFO, "not_renewed", text, lease=self._name, error=self.problem)
-            else:
-                due, self.problem = sent + self._share * ttl, PAUSED
-                self._extend(sent)
+    period, trusted_for, retry_after = renew_share * ttl, safe_share * ttl, RETRY_SHARE * ttl
+    return LeaseHolder(request, sent, period, trusted_for, retry_after, (CatalogError,))
 
 
 async def release_soon(

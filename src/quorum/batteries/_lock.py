@@ -30,6 +30,7 @@ from contextlib import (
     contextmanager,
     suppress,
 )
+from functools import partial
 from itertools import takewhile
 from logging import WARNING
 from math import inf
@@ -55,7 +56,7 @@ from quorum._objects.topics import note_change, note_read, tracked
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
-from quorumkit._tasks.leased import Leased
+from quorumkit._tasks.leased import Leased, LeaseHolder
 from quorumkit._tasks.nursery import background_tasks
 
 LEASE: Final = 15.0
@@ -103,7 +104,7 @@ class Token(int, Leased):
 
     def __init__(self, number: int, deadline: float = inf) -> None:  # noqa: ARG002 - for `__new__`
         Leased.__init__(self, deadline)
-        self._renewal_due, self._renewal_began = inf, inf
+        self._holder: LeaseHolder | None = None
         self._why_ended = ""
 
     def __reduce__(self) -> tuple[type[int], tuple[int]]:
@@ -129,7 +130,7 @@ class Token(int, Leased):
     def _explain_end(self) -> str:
         if self._now() < self.deadline:
             return "was released or taken"
-        pause = min(self._now(), self._renewal_began) - self._renewal_due
+        pause = self._holder.seconds_paused(self._now()) if self._holder else 0.0
         if pause < PAUSE_SECONDS_MIN:
             return "could not be renewed in time; a longer `lease=` outlasts longer delays"
         return (
@@ -137,10 +138,6 @@ class Token(int, Leased):
             f"least {pause:.1f} s, as in a long call of C code. Pass a longer `lease=`, or compute "
             f"in another process"
         )
-
-    def _expect_renewal(self, due: float) -> None:
-        # A slow answer to the last request is no pause of this process.
-        self._renewal_due, self._renewal_began = max(due, self._now()), inf
 
     def wait(self, seconds: float = inf) -> None:
         """Sleep in a thread, but raise `LeaseLost` as soon as the lock is no longer held.
@@ -332,14 +329,16 @@ class _LockReference:
         self._kind: Any = Lock if name is None else Locks
         self._names = () if name is None else (name,)
         self._holder, self.lease = holder, lease
-        self.period = (min(lease, RECOVERY_WAIT) if isinstance(lock, Client) else lease) / 3
-        """Seconds between two renewals."""
         self._ticket = 0
         """This caller's place in the queue; 0 if it has none."""
 
-    def trusted_until(self, asked: float) -> float:
-        """Return the time until which a lease lasts at least, if it was asked for at `asked`."""
-        return asked + self.lease * TRUSTED - STAMP_SECONDS
+    def lease_holder(self, token: int, asked: float) -> LeaseHolder:
+        """Return the holder of a lease that was requested at `asked`."""
+        lease, retry_on = self.lease, (Indeterminate, Unavailable)
+        period = (min(lease, RECOVERY_WAIT) if isinstance(self._lock, Client) else lease) / 3
+        trusted_for, retry_after = lease * TRUSTED - STAMP_SECONDS, min(RETRY_SECONDS, period)
+        renew = partial(self._lock.do, self._kind.renew, *self._names, token, lease)
+        return LeaseHolder(renew, asked, period, trusted_for, retry_after, retry_on)
 
     async def acquire(self) -> tuple[int, float]:
         """Take the lock, or a place in its queue; see `Lock.acquire` for the result.
@@ -377,13 +376,6 @@ class _LockReference:
         """Give up this caller's place in the queue, if it has one."""
         if self._ticket:
             await self._do_eventually(self._kind.stop_waiting, self._ticket)
-
-    async def renew(self, token: int) -> bool:
-        """See `Lock.renew`. It is harmless to repeat, so this continues until it has an answer."""
-        while True:
-            with suppress(Indeterminate, Unavailable):
-                return bool(await self._lock.do(self._kind.renew, *self._names, token, self.lease))
-            await trio.sleep(min(RETRY_SECONDS, self.period))
 
     async def release(self, token: int) -> None:
         """Release the lock."""
@@ -499,10 +491,10 @@ async def _hold(
     holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
     one = _LockReference(lock, name, holder, lease)
     try:
-        number, asked = await _acquire(one)
+        number, lease_holder = await _acquire(one)
     finally:
         await one.stop_waiting()
-    async with _holding(one, number, asked) as token:
+    async with _holding(one, number, lease_holder) as token:
         yield token
 
 
@@ -512,23 +504,22 @@ async def hold_acquired(
 ) -> AsyncIterator[Token]:
     """Like `hold`, for a lock that another command has acquired, which was sent at `asked`."""
     one = _LockReference(locks, name, "", lease)
-    fresh = await _refresh(one, number, asked)
-    if fresh is None:
+    if (holder := await _refresh(one, number, asked)) is None:
         raise LeaseLost(f"the lock with token {number} was taken before its block ran: begin again")
-    async with _holding(one, number, fresh) as token:
+    async with _holding(one, number, holder) as token:
         yield token
 
 
 @asynccontextmanager
-async def _holding(one: _LockReference, number: int, asked: float) -> AsyncIterator[Token]:
+async def _holding(one: _LockReference, number: int, holder: LeaseHolder) -> AsyncIterator[Token]:
     """Renew a lease during the block, and release the lock after it."""
-    token = Token(number, one.trusted_until(asked))
-    token._expect_renewal(asked + one.period)  # noqa: SLF001 - of this module
+    token = Token(number)
+    token._holder = holder  # noqa: SLF001 - of this module
     until_the_end = trio.CancelScope(shield=True)
     try:
         async with background_tasks() as nursery:
-            with trio.CancelScope(deadline=token.deadline) as block:
-                nursery.start_soon(_keep, one, token, asked, block, until_the_end)
+            with holder.guard(token):
+                nursery.start_soon(_keep, holder, until_the_end)
                 try:
                     yield token
                 finally:
@@ -542,8 +533,8 @@ async def _holding(one: _LockReference, number: int, asked: float) -> AsyncItera
             await one.release(number)
 
 
-async def _acquire(lock: _LockReference) -> tuple[int, float]:
-    """Wait for the lock; return the token and the time at which its lease was asked for."""
+async def _acquire(lock: _LockReference) -> tuple[int, LeaseHolder]:
+    """Wait for the lock; return the token and the holder of its lease."""
     while True:
         asked = trio.current_time()
         token, left = await lock.acquire()
@@ -552,18 +543,18 @@ async def _acquire(lock: _LockReference) -> tuple[int, float]:
         elif left:  # the cluster was just recovered
             await lock.release(token)
             await trio.sleep(left + EXPIRY_MARGIN)
-        elif (fresh := await _refresh(lock, token, asked)) is not None:
-            return token, fresh
+        elif holder := await _refresh(lock, token, asked):
+            return token, holder
 
 
-async def _refresh(lock: _LockReference, token: int, asked: float) -> float | None:
-    """Renew a lease whose answer was slow. Return when it was asked for; None if it is lost."""
+async def _refresh(lock: _LockReference, token: int, asked: float) -> LeaseHolder | None:
+    """Return the holder of a new lease, renewed if the response was slow; None if it is lost."""
+    holder = lock.lease_holder(token, asked)
     try:
         for _ in range(SLOW_ANSWERS_MAX):
-            if trio.current_time() < min(asked + lock.lease / 3, lock.trusted_until(asked)):
-                return asked
-            asked = trio.current_time()
-            if not await lock.renew(token):
+            if trio.current_time() < min(holder.sent + lock.lease / 3, holder.lease.deadline):
+                return holder
+            if not await holder.renew():
                 return None
     except BaseException:
         await lock.release(token)
@@ -575,33 +566,18 @@ async def _refresh(lock: _LockReference, token: int, asked: float) -> float | No
     )
 
 
-async def _keep(
-    lock: _LockReference,
-    token: Token,
-    asked: float,
-    block: trio.CancelScope,
-    until_the_end: trio.CancelScope,
-) -> None:
+async def _keep(holder: LeaseHolder, until_the_end: trio.CancelScope) -> None:
     """Renew the lease long before it ends, and move the deadline of the block with it.
 
     A block that is cancelled from outside may still clean up, or wait for a thread. Its token ends,
     which tells that thread to stop, but the lease is renewed until the block has ended.
     """
     try:
-        while True:
-            await trio.sleep_until(asked + lock.period)
-            asked = token._renewal_began = trio.current_time()  # noqa: SLF001 - of this module
-            if not await lock.renew(int(token)) or not token.seconds_left():
-                return
-            block.deadline = token.deadline = lock.trusted_until(asked)
-            token._expect_renewal(asked + lock.period)  # noqa: SLF001 - of this module
+        await holder.run()
     except trio.Cancelled:
-        token.end()
-        with until_the_end, suppress(Stopped):
-            await trio.sleep_until(asked + lock.period)
-            while await lock.renew(int(token)):  # noqa: ASYNC110 - it polls nothing
-                await trio.sleep(lock.period)
+        holder.lease.end()
+        with suppress(Stopped):
+            await holder.run(until_the_end)
         raise
     finally:
-        token.end()
-        block.cancel()
+        holder.lose()

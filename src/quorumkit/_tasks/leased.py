@@ -1,12 +1,15 @@
-"""The value of a context manager whose block may run only until a deadline, such as a lock."""
+"""The client side of a lease: the deadline of a block, and the renewals that extend it."""
 
 from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Awaitable, Callable
+from math import inf
 from time import monotonic
 
 import trio
+from attrs import define, field
 
 
 class Leased:
@@ -47,3 +50,81 @@ class Leased:
         end = monotonic() + seconds
         while (pause := min(end - monotonic(), self.seconds_left())) > 0:
             self._ended.wait(min(pause, threading.TIMEOUT_MAX))
+
+
+@define(slots=False)
+class LeaseHolder:
+    """Renews the lease of a lock, a session or a kept row, and tracks its deadline.
+
+    The servers count a lease from the arrival of a request, so the holder counts from the moment
+    at which it `sent` the last successful one (Chubby's session lease; Burrows 2006, section 2.8).
+    """
+
+    _request: Callable[[], Awaitable[object]]
+    """Sends one renewal. Its result is false if the servers have ended the lease."""
+    sent: float
+    _period: float
+    _trusted_for: float
+    _retry_after: float
+    _retry_on: tuple[type[Exception], ...]
+    problem: str = field(default="", init=False)
+    """Why the current renewal has not succeeded; empty until it begins."""
+    _renewing: trio.CancelScope = field(factory=trio.CancelScope, init=False)
+    _guarded: trio.CancelScope | None = field(default=None, init=False)
+    lease: Leased = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._extend(self.sent)
+
+    def guard(self, lease: Leased) -> trio.CancelScope:
+        """Keep `lease` up to date, and return a scope that is cancelled when it expires or is lost.
+
+        From now on, expiry is final. Without a guard, a late renewal revives the lease.
+        """
+        lease.deadline = self.lease.deadline
+        self.lease, self._guarded = lease, trio.CancelScope(deadline=lease.deadline)
+        return self._guarded
+
+    def lose(self) -> None:
+        """End the lease, and cancel `run` and the guarded scope."""
+        self.lease.end()
+        self._renewing.cancel()
+        if self._guarded is not None:
+            self._guarded.cancel()
+
+    def seconds_paused(self, now: float) -> float:
+        """Return how long this process itself has delayed the current renewal."""
+        return min(now, self._began) - self._due
+
+    async def run(self, scope: trio.CancelScope | None = None) -> None:
+        """Renew periodically until the lease is lost. With its own `scope`, it ignores `lose`."""
+        with scope or self._renewing:
+            while True:
+                await trio.sleep_until(self._due)
+                if not await self.renew():
+                    return
+
+    async def renew(self) -> bool:
+        """Renew once, retrying through an outage. Return False if the lease has ended."""
+        self._began, self.problem = trio.current_time(), "no leader has answered"
+        while True:
+            sent = trio.current_time()
+            try:
+                if is_held := bool(await self._request()):
+                    self._extend(sent)
+            except self._retry_on as error:
+                self.problem = str(error)
+                await trio.sleep(self._retry_after)
+            else:
+                return is_held
+
+    def _extend(self, sent: float) -> None:
+        if self._guarded is None:
+            self.lease = Leased(sent + self._trusted_for)
+        elif self.lease.seconds_left():
+            self.lease.deadline = self._guarded.deadline = sent + self._trusted_for
+        else:
+            self.lose()
+        self.sent, self.problem = sent, ""
+        # A slow response must not count as a pause of this process.
+        self._due, self._began = max(sent + self._period, trio.current_time()), inf
