@@ -13,10 +13,12 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from math import inf
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar, Unpack
 from uuid import uuid4
 
+import trio
 from attrs import asdict
 
 from catalog._client.base import BaseCatalog
@@ -50,7 +52,7 @@ from catalog._registry.sessions.values import Behaviour, SessionRecord
 from catalog._registry.standard import Registry
 from catalog._registry.steps import Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps
-from catalog._rpc.connections import Connections
+from catalog._rpc.connections import SILENCE_SECONDS_MAX, Connections
 from catalog._rpc.handshake import Handshake
 from catalog._servers.options import Consistency, ReadOptions
 from catalog.errors import ConfigError, PermissionDenied, TokenNotFound
@@ -524,10 +526,13 @@ class Catalog(BaseCatalog):
         async def follow(name: str, index: int, checksum: int) -> Reply[View]:
             return await self.call(Subscribers.follow, name, index, checksum)
 
-        # An agent that passes a call on to another data centre would hide the loss of its contact.
-        at_agent = None if self._datacenter else follow
-        heard_at = self._access.heard_at if isinstance(self._access, RemoteAgent) else None
-        subscription = Subscription(name, lookup, self.random, at_agent, heard_at)
+        def heard_at() -> float:
+            from_agent = self._access.heard_at() if isinstance(self._access, RemoteAgent) else inf
+            # Of a more distant hop we only know that it has not timed out yet.
+            from_afar = trio.current_time() - SILENCE_SECONDS_MAX if self._datacenter else inf
+            return min(from_agent, from_afar)
+
+        subscription = Subscription(name, lookup, self.random, follow, heard_at)
         return Subscribing(subscription, self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:

@@ -143,6 +143,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         """Seconds since `view` was last known to be current; `inf` before the first answer.
 
         While nothing changes it stays at about 4 s, which is the time to notice an outage.
+        For a service in another data centre, that time is 11 s.
         """
         return trio.current_time() - self._current_at(self._heard_at())
 

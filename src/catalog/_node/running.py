@@ -293,7 +293,8 @@ class RunningNode:
 
     async def _answer(self, call: AgentCall) -> Any:
         if self._is_distant(call.datacenter):
-            return await self.wan.ask(call)
+            # A subscriber takes silence to mean no change, so it must learn of each failure.
+            return await self.wan.ask(call, retry=call.offer.method is not Subscribers.follow)
         return await self.offers.answer(call)
 
     async def _answer_distant(self, call: AgentCall) -> Any:

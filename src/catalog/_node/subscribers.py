@@ -26,7 +26,7 @@ class Subscribers:
     def __init__(self, lookups: Lookups, access: AccessControl) -> None:
         self._lookups, self._access = lookups, access
 
-    @offered()
+    @offered(any_datacenter=True)
     @needs()
     async def follow(self, caller: Caller, name: str, index: int, checksum: int) -> Reply[View]:
         """Return all instances once they differ from the subscriber's; see `Following`.

@@ -58,6 +58,8 @@ PING_SECONDS: Final = 2.0
 """The time between two pings while an answer is pending, and the agent sends nothing."""
 PINGS_MAX: Final = 3
 """A connection ends after so many pings without any data. A paused process sends none."""
+SILENCE_SECONDS_MAX: Final = (PINGS_MAX + 2) * PING_SECONDS + 1.0
+"""A call to a silent agent fails within this time, which includes a second for network latency."""
 LATE_SECONDS: Final = 0.5
 """If a caller gives up after a silence of this length, the next call gets a new connection."""
 NO_SERVER: Final = (

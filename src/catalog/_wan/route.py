@@ -119,10 +119,10 @@ class Wan:
         )
         return report
 
-    async def ask(self, call: AgentCall) -> Any:
+    async def ask(self, call: AgentCall, *, retry: bool = True) -> Any:
         """Return the answer of a server in the data centre that the call names."""
         _check_forwardable(call)
-        there, hold = call.datacenter, self._config.hold
+        there, hold = call.datacenter, self._config.hold if retry else 0.0
         if self._pool is None:
             return await self._connections.send_to_any(self._gateways, call, hold)
         pool, connections = self._pool, self._pool.network.connections

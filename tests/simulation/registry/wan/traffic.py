@@ -7,6 +7,7 @@ make no difference.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from random import Random
 
@@ -15,14 +16,16 @@ from attrs import frozen
 import quorum
 import rumor
 from catalog._config.agent import AgentConfig
+from quorumkit._net.addresses import format_address
 from tests.simulation.registry.chaos import quiet
 from tests.simulation.registry.invariants import Invariants
 from tests.simulation.registry.loops import deterministic
-from tests.simulation.registry.site import Lan
+from tests.simulation.registry.network import address_of
+from tests.simulation.registry.site import CLUSTER, Lan
 from tests.simulation.registry.wan.federation import connect, joined
 from tests.simulation.registry.world import World
 
-__all__ = ["Traffic", "measure", "table"]
+__all__ = ["Traffic", "measure", "open_world", "table"]
 
 SIZES = ((2, 3, 0), (3, 3, 0), (5, 3, 0), (2, 5, 0), (3, 5, 0), (5, 5, 0), (2, 3, 10), (2, 3, 100))
 """Data centres; servers and client agents in each."""
@@ -54,6 +57,21 @@ def measure(
     datacenters: int, servers: int, clients: int, *, seconds: float = SECONDS, seed: int = 0
 ) -> Traffic:
     """Let this many agents be at rest for a while, and count."""
+    with open_world(datacenters, servers, clients, seed) as world:
+        remote = [way for (one, other), way in world.network.ways.items() if one != other]
+        before = [(way.bytes, way.packets) for way in remote]
+        world.run(seconds)
+    total = seconds * datacenters * servers
+    return Traffic(
+        sum(way.bytes - size for way, (size, _) in zip(remote, before, strict=True)) / total,
+        sum(way.packets - packets for way, (_, packets) in zip(remote, before, strict=True))
+        / total,
+    )
+
+
+@contextmanager
+def open_world(datacenters: int, servers: int, clients: int, seed: int = 0) -> Iterator[World]:
+    """Run idle data centres that have joined each other."""
     lans = [
         Lan(
             f"dc{number}",
@@ -72,19 +90,21 @@ def measure(
         for site in world.sites.values():
             world.start(site)
         world.run(SETTLING_SECONDS)
-        remote = [way for (one, other), way in world.network.ways.items() if one != other]
-        before = [(way.bytes, way.packets) for way in remote]
-        world.run(seconds)
-        for site in world.sites.values():
-            world.kill(site)
-    total = seconds * datacenters * servers
-    return Traffic(
-        sum(way.bytes - size for way, (size, _) in zip(remote, before, strict=True)) / total,
-        sum(way.packets - packets for way, (_, packets) in zip(remote, before, strict=True))
-        / total,
-    )
+        try:
+            yield world
+        finally:
+            for site in world.sites.values():
+                world.kill(site)
 
 
 def _config_of(name: str, datacenter: str, datacenters: int) -> AgentConfig:
-    config = AgentConfig(name, datacenter=datacenter, raft=RAFT, gossip=rumor.Config.lan())
+    config = AgentConfig(
+        name,
+        datacenter=datacenter,
+        cluster=CLUSTER,
+        bind=format_address(address_of(name)),
+        join=[] if name == "s1" else [format_address(address_of("s1"))],
+        raft=RAFT,
+        gossip=rumor.Config.lan(),
+    )
     return joined(config, datacenters) if name.startswith("s") else config
