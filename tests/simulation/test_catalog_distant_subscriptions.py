@@ -50,7 +50,12 @@ def subscribe(world):
 def test_an_idle_subscription_sends_no_requests(world, monkeypatch):
     """It still receives the next change."""
     samples, answer, calls = subscribe(world), Offers.answer, []
-    monkeypatch.setattr(Offers, "answer", lambda it, call: calls.append(call) or answer(it, call))
+
+    def noted(offers, call):
+        calls.append(call)
+        return answer(offers, call)
+
+    monkeypatch.setattr(Offers, "answer", noted)
     world.run(30)
     assert [] == [call.offer.name for call in calls if call.datacenter]
     assert all(connected and age < 12 for age, connected, _ in samples[3:])

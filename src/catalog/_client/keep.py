@@ -53,7 +53,7 @@ class KeptRow(Generic[Row]):
     """A row that this program holds; `keep` gives it to its block."""
 
     def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
-        self.key = ""
+        self.key, self._name = "", f"a row of {command.__qualname__}"
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)
         self._start_lease(ttl=0.0, sent=-inf)
@@ -116,10 +116,6 @@ class KeptRow(Generic[Row]):
             # before its time is over.
             if not (isinstance(self, Leased) and self.is_used_elsewhere):
                 await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
-
-    @property
-    def _name(self) -> str:
-        return f"a row of {self._command.__qualname__}"
 
     def _start_lease(self, ttl: float, sent: float) -> None:
         renew = partial(self._change_hold, Holders.renew)

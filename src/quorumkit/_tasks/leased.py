@@ -97,7 +97,7 @@ class LeaseHolder:
         return min(now, self._began) - self._due
 
     async def run(self, scope: trio.CancelScope | None = None) -> None:
-        """Renew periodically until the lease is lost. With its own `scope`, it ignores `lose`."""
+        """Renew until the servers end the lease, or `scope` is cancelled (default: by `lose`)."""
         with scope or self._renewing:
             while True:
                 await trio.sleep_until(self._due)
