@@ -142,6 +142,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         """Seconds since `view` was last known to be current; `inf` before the first response.
 
         While nothing changes it stays at about 4 s, which is the time it takes to detect an outage.
+        For a service in another data centre, that time is 11 s.
         """
         return trio.current_time() - self._current_at(self._heard_at())
 
