@@ -11,31 +11,31 @@ from quorum._bench.cluster import Failed
 from quorumkit._errors import first_error
 
 BENCHMARKS = {
-    "calls": "`do` and `read` from asyncio, beside etcd and PySyncObj; the default",
-    "compare": "raw proposals and read barriers, beside hashicorp/raft",
-    "throughput": "durable operations per second by callers and size, beside peers",
-    "latency": "latency of one caller, compared with a bare sync and a bare round trip",
-    "reads": "linearizable reads: by a round of messages, under a lease, and stale",
-    "failover": "a killed leader under load; with --clients also a frozen or cut-off one",
-    "large": "large states: snapshot, restart, and lookups during a backup, beside Consul",
-    "tables": "a large table: a page, a count, a write and its memory, beside another release",
-    "sqlite": "replicated SQLite: writes beside dqlite, a Django page beside a file and PostgreSQL",
-    "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
-    "gossip_services": "agents without servers: convergence and traffic of their instances",
-    "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
-    "consul": "the registry beside Consul, through its HTTP API and DNS",
-    "subscribers": "a large service with tokens: delay and bytes of its changes, beside Consul",
-    "balancer": "the load balancer: its cost in httpx; latency and failures beside round robin",
-    "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
-    "report": "all tables of benchmarks/results.md, measured again",
-    "picture": "the picture of the README, drawn from the recorded results",
+    "calls": "`do` and `read` from asyncio, compared with etcd and PySyncObj (the default)",
+    "compare": "raw proposals and read barriers, compared with hashicorp/raft",
+    "throughput": "durable write throughput by concurrency and command size",
+    "latency": "latency of one caller, compared with a bare fsync and a bare round trip",
+    "reads": "read throughput: ReadIndex, lease reads and stale reads",
+    "failover": "failover time of a killed leader; with --clients, also a frozen or isolated one",
+    "large": "large states: snapshot, restart, and lookups during a backup, compared with Consul",
+    "tables": "a large table: pagination, counts, writes and memory, across releases",
+    "sqlite": "replicated SQLite compared with dqlite, a plain file and PostgreSQL",
+    "gossip": "gossip libraries on real sockets: joins, events, crashes, pauses and idle cost",
+    "gossip_services": "serverless agents: convergence time and traffic",
+    "registry": "the registry: discovery, blocking queries, size, cache and key-value throughput",
+    "consul": "the registry compared with Consul, through its HTTP API and DNS",
+    "subscribers": "update latency and traffic of a large service with tokens, compared with Consul",
+    "balancer": "the load balancer: overhead, and latency and failures compared with round robin",
+    "wan": "two data centres: forwarding, failover and idle traffic",
+    "report": "regenerate the tables in benchmarks/results.md",
+    "picture": "draw the README's chart from the recorded results",
 }
 MODULES = {
     "sqlite": "sqlite.database",
     "gossip": "gossip.membership",
     "registry": "registry.overview",
 }
-"""The benchmarks that are named after their folder. All others are named after their file."""
+"""The benchmarks that are named after their directory. All others are named after their file."""
 
 
 def main() -> int:

@@ -1,8 +1,8 @@
-"""Machines on one network, each a Linux network namespace with its own /etc/resolv.conf.
+"""Simulates machines as Linux network namespaces, each with its own /etc/resolv.conf.
 
-A program that uses them must run under `ISOLATED`. So no packet can leave, and all hosts, mounts
-and processes vanish with that program, however it ends. The program itself is on the network too,
-at the address `HUB`. It needs `unshare` and `ip`, and the right to create namespaces.
+The calling program must run under `ISOLATED`, so that no packet can escape, and all hosts, mounts
+and processes disappear however the program exits. The program itself is on the same network, at the
+address `HUB`. It needs `unshare`, `ip` and permission to create namespaces.
 """
 
 from __future__ import annotations

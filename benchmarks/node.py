@@ -2,12 +2,18 @@
 
     python benchmarks/node.py --id 0 --peers 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --dir D
 
-It prints {"ev": "ready"} when it takes orders; `quorum._bench.cluster` describes the protocol.
-Orders: {"cmd": "role"}, {"cmd": "load", "c": 16, "size": 128, "warm": 1, "secs": 3} (proposals in
-a closed loop of c callers; "many": 100 in calls of so many), {"cmd": "lread", ...} (read barriers
-likewise; "lease": true under a lease), {"cmd": "probe"} (says when proposals succeed again) and
-{"cmd": "quit"}. With `--memory` nothing is written to disk, with `--lease` the servers trust their
-clocks to a tenth. `python -m benchmarks compare` is the way to run it for figures.
+This *node program* prints {"ev": "ready"} once it accepts commands; `quorum._bench.cluster`
+describes the protocol. The commands are:
+
+    {"cmd": "role"}         report this server's role
+    {"cmd": "load", "c": 16, "size": 128, "warm": 1, "secs": 3}
+                            propose from c callers in a closed loop; "many": 100 sends batches
+    {"cmd": "lread", ...}   the same with read barriers; "lease": true uses lease reads
+    {"cmd": "probe"}        report when proposals succeed again
+    {"cmd": "quit"}         exit
+
+`--memory` disables disk writes. With `--lease`, the servers assume at most 10 % clock drift. To get
+results, run `python -m benchmarks compare`.
 """
 
 from __future__ import annotations
@@ -187,7 +193,7 @@ async def serve(options: argparse.Namespace) -> None:
 def main() -> None:
     parser = node_parser(__doc__)
     parser.add_argument("--memory", action="store_true", help="write nothing to disk")
-    parser.add_argument("--lease", action="store_true", help="reads may trust a leader's lease")
+    parser.add_argument("--lease", action="store_true", help="enable lease reads")
     parser.add_argument("--state", type=int, default=0, help="MiB of state in every snapshot")
     parser.add_argument("--snapshot-entries", type=int, default=None)
     trio.run(serve, parser.parse_args())

@@ -1,7 +1,7 @@
-"""Draw the results that benchmarks/results.md records, for the README and the page on performance.
+"""Draw a chart of benchmarks/results.md for the README and the performance page.
 
-This measures nothing. Run it after `python -m benchmarks report`. The same results always give the
-same file, so a test can tell whether the picture is current.
+Run this after `python -m benchmarks report`; it measures nothing itself. The output is
+deterministic, so a test can check that the chart is up to date.
 """
 
 from __future__ import annotations

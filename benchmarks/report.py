@@ -1,10 +1,10 @@
-"""Measure the tables of benchmarks/results.md again, and print the page or write it to a file.
+"""Regenerate the tables in benchmarks/results.md, and print the page or write it to a file.
 
     python -m benchmarks report --output benchmarks/results.md    # all tables: about half an hour
     python -m benchmarks report large consul                    # only these
 
-Each table stands between a comment with its command line and `<!-- end -->`. Install the peers
-first, as the page describes; a benchmark without its peer has no ratios.
+Each table is delimited by a comment with its command line and by `<!-- end -->`. Install the peers
+first, as the page describes, or the tables will have no ratios.
 """
 
 from __future__ import annotations

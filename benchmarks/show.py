@@ -1,4 +1,4 @@
-"""The options and the output that all benchmarks share, beyond those of `quorum._bench.show`."""
+"""Options and output shared by all benchmarks, in addition to `quorum._bench.show`."""
 
 from __future__ import annotations
 
@@ -48,9 +48,9 @@ def parser_for(doc: str | None, *, plot: bool = False) -> argparse.ArgumentParse
         description=summary, epilog=rest, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="a short smoke test")
-    parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     if plot:
-        parser.add_argument("--plot", type=plot_file, metavar="FILE", help="draw it (.svg or .png)")
+        parser.add_argument("--plot", type=plot_file, metavar="FILE", help="chart to write (SVG/PNG)")
     return parser
 
 

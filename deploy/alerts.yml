@@ -6,16 +6,16 @@ groups:
         expr: quorum_has_leader == 0
         for: 30s
         annotations:
-          summary: "{{ $labels.server }} knows no leader: a majority is down, or out of its reach"
+          summary: "{{ $labels.server }} has no leader: a majority is down or unreachable"
       - alert: ServerBehind
         expr: quorum_cluster_commit - quorum_applied > 10000
         for: 5m
         annotations:
-          summary: "{{ $labels.server }} does not keep up"
+          summary: "{{ $labels.server }} is falling behind"
       - alert: ManyElections
         expr: increase(quorum_leader_changes_total[15m]) > 3
         annotations:
-          summary: "{{ $labels.server }} saw the leader change again and again"
+          summary: "{{ $labels.server }} is seeing frequent leader changes"
       - alert: SnapshotsNotSaved
         expr: increase(quorum_snapshots_not_saved_total[15m]) > 0 or quorum_state_not_saved > 0
         annotations:
@@ -23,11 +23,11 @@ groups:
       - alert: StateDiffers
         expr: quorum_state_differs > 0 or delta(quorum_difference_last_index[15m]) > 0
         annotations:
-          summary: "{{ $labels.server }} has or had another state than other servers; its log has the entries"
+          summary: "{{ $labels.server }} has diverged from other servers, now or recently; its log names the entries"
       - alert: CertificateExpiresSoon
         expr: quorum_certificate_expiry_seconds < 30 * 86400
         annotations:
-          summary: "{{ $labels.server }}: a certificate ({{ $labels.certificate }}) has less than 30 days left; its log names the file"
+          summary: "{{ $labels.server }}: a certificate ({{ $labels.certificate }}) expires within 30 days; its log names the file"
       - alert: JobOverdue
         expr: time() - max by (job, name) (quorum_job_next_due_timestamp_seconds) > 300
         annotations:
@@ -50,4 +50,4 @@ groups:
       - alert: CertificateExpiresSoon
         expr: catalog_certificate_expiry_seconds < 30 * 86400
         annotations:
-          summary: "{{ $labels.agent }}: a certificate ({{ $labels.protocol }}, {{ $labels.certificate }}) has less than 30 days left; its log names the file"
+          summary: "{{ $labels.agent }}: a certificate ({{ $labels.protocol }}, {{ $labels.certificate }}) expires within 30 days; its log names the file"

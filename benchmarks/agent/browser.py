@@ -1,4 +1,4 @@
-"""Agents as processes, and a real Chromium: for the benchmark and the tests of the web page."""
+"""Runs agent processes and a real Chromium, to benchmark and test the web UI."""
 
 from __future__ import annotations
 

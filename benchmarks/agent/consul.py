@@ -3,11 +3,12 @@
     benchmarks/peers/build consul-load
     python -m benchmarks consul --plot consul.svg
 
-Each round starts three servers and a client agent of one system, with data directories, and then
-those of the other. One load generator drives both with 16 connections (writes: 64), and checks each
-answer. A wrong answer or a new leader fails the workload. Consul is measured if `consul` is
-installed. It needs Linux, and an idle machine. Each of our agents uses one core, and Consul's use
-all, so the ratios depend on the number of cores.
+Each round runs the two systems in turn, each with three durable servers and a client agent. The
+same load generator drives both with 16 connections (64 for writes) and verifies every response. A
+wrong response or a leader change fails the workload.
+
+The benchmark needs an idle Linux machine, and includes Consul if `consul` is installed. Each of our
+agents uses one core while Consul uses all of them, so the ratios depend on the number of cores.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", default="*", help=f"patterns for: {', '.join(WORKLOADS)}")
+    parser.add_argument("--only", default="*", help=f"patterns that select from: {', '.join(WORKLOADS)}")
     options = parser.parse_args(argv)
     patterns = options.only.split(",")
     if not (names := [one for one in WORKLOADS if any(fnmatch(one, each) for each in patterns)]):

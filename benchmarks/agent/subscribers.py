@@ -1,10 +1,10 @@
-"""Measures how a change of a large service reaches its consumers, with tokens enforced.
+"""Measures how fast a change to a large service reaches its consumers, with tokens enforced.
 
-Three servers and two client agents have a service with 500 instances. Our consumers are
-subscriptions; those of Consul, if it is installed, are blocking queries whose JSON is not parsed.
-Each token has one connection. It needs Linux, and an idle machine.
+The cluster has three servers, two client agents and a service with 500 instances. Our consumers use
+subscriptions. If Consul is installed, its consumers use blocking queries and do not parse the JSON.
+There is one connection per token. The benchmark needs an idle Linux machine.
 
-To measure another release, run this command with the Python of its environment.
+To measure another release, run this command in an environment where that release is installed.
 """
 
 from __future__ import annotations
@@ -224,7 +224,7 @@ def main(argv: list[str] | None = None) -> None:
     parser = parser_for(__doc__)
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     parser.add_argument("--system", choices=SYSTEMS, help="default: all that are installed")
-    parser.add_argument("--runs", type=int, help="the changes of which a delay is the median")
+    parser.add_argument("--runs", type=int, help="changes to sample for each median latency")
     options = parser.parse_args(argv)
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     installed = list(SYSTEMS) if shutil.which("consul") else ["ours"]

@@ -1,4 +1,4 @@
-"""The workloads. In the text of a request, `{n}` stands for the number of the operation."""
+"""The workloads of the Consul comparison. In a request, `{n}` is the operation number."""
 
 from __future__ import annotations
 

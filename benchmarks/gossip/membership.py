@@ -4,21 +4,22 @@
         [--keys] [--of rumor,kinship,memberlist] [--kinship-python FILE] [--kills 10]
         [--json] [--quick]
 
-With `--kills` it only lets that many agents join and kills them, one at a time.
-`benchmarks/peers/build memberlist` builds memberlist's program.
+`--kills` measures only failure detection: that many agents join and are killed, one at a time.
+Build the memberlist program with `benchmarks/peers/build memberlist`.
 
-Agents run in processes of ten, each with sockets of its own; one core of a machine does not hold
-fifty Python processes, and a process of fifty would hide what a neighbour's work costs. An agent
-that joins, is killed, leaves or is paused has a process to itself, which is started in advance. All
-times are of one clock (CLOCK_MONOTONIC), taken in the process where the thing happens; "half" and
-"all" are the times by which half of the others and all of them have reported the change. A change
-that does not reach all members within 90 s is counted as missed, and has no time.
+Each process runs ten agents, each with its own sockets. Fifty Python processes would overload a
+core, and a single process would hide the cost of a neighbour's work. An agent that joins, is
+killed, leaves or is paused runs in a separate process, started in advance.
 
-Packets and bytes at rest are those of the loopback interface, so others must be kept off it:
-`unshare -n` gives the measurement one of its own (`ip link set lo up` in it first). The headers of
-IP and UDP are taken off, as memberlist's program counts none. CPU is that of all processes, by
-agent. kinship is its PyPI package on its blocking interface. memberlist is measured by a program of
-its own (one process, one thread pool), by its own clock.
+All timestamps come from CLOCK_MONOTONIC, read in the process where the event occurs. "half" and
+"all" are the times by which half and all of the other members have reported the change. A change
+that does not reach all members within 90 s counts as missed and is not timed.
+
+Idle traffic is read from the loopback interface's counters, so nothing else may use it: run the
+benchmark under `unshare -n`, after `ip link set lo up`. IP and UDP headers are subtracted, because
+the memberlist program does not count them. CPU time is the total of all processes divided by the
+number of agents. kinship is the PyPI package, used through its blocking API. memberlist runs in a
+separate program (one process, one thread pool), which does its own timing.
 """
 
 from __future__ import annotations
@@ -364,16 +365,16 @@ def main(words: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--agents", type=int, default=50)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--rest", type=float, default=20.0, help="seconds watched at rest")
-    parser.add_argument("--settle", type=float, default=10.0, help="seconds before that")
+    parser.add_argument("--rest", type=float, default=20.0, help="idle seconds to measure")
+    parser.add_argument("--settle", type=float, default=10.0, help="seconds to wait before --rest")
     parser.add_argument("--pause", type=float, default=5.0, help="seconds of SIGSTOP")
     parser.add_argument("--profile", choices=["lan", "local"], default="lan")
-    parser.add_argument("--keys", action="store_true", help="seal everything")
-    parser.add_argument("--of", default="rumor", help="what to measure, with commas between")
+    parser.add_argument("--keys", action="store_true", help="encrypt all gossip")
+    parser.add_argument("--of", default="rumor", help="comma-separated libraries to measure")
     parser.add_argument("--kinship-python", default=sys.executable)
     parser.add_argument("--kills", type=int, help="measure only this many crashes")
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--quick", action="store_true", help="a few agents, once; no figures")
+    parser.add_argument("--quick", action="store_true", help="a short smoke test")
     arguments = parser.parse_args(words)
     if "memberlist" in arguments.of and not MEMBERLIST.exists():
         parser.error("memberlist's program is missing; run `benchmarks/peers/build memberlist`")

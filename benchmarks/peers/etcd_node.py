@@ -1,8 +1,8 @@
-"""etcd with a client in asyncio as a node program: `pip install aetcd`, and `etcd` on the PATH.
+"""A node program for etcd with an asyncio client. Needs `aetcd`, and `etcd` on the PATH.
 
-Each node starts one etcd with its default settings, and is the client of that one. So the callers
-are connected to the leader, and have a process of their own. Reads are linearizable. With
-`--connect` it is only a client. The values are orders in JSON.
+Each node starts an etcd server with default settings and connects to it. The callers therefore talk
+directly to the leader, from a separate process. With `--connect`, the node is only a client. Reads
+are linearizable, and values are order records encoded as JSON.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Some nodes of kinship in one process, controlled by JSON lines: see gossip/membership.py.
+"""Runs several kinship nodes in one process, driven by JSON lines; see gossip/membership.py.
 
-`pip install kinship` into any environment whose Python is given as `--kinship-python`.
+Run `pip install kinship` in any environment, and pass its interpreter as `--kinship-python`.
 """
 
 from __future__ import annotations

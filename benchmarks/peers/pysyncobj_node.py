@@ -1,12 +1,12 @@
 """PySyncObj as a node program: `pip install pysyncobj`.
 
-Its batches (the default here) are faster for many callers, single entries (`--single`) for few.
-By default it sends batches and commits every 0.1 s; `--period 0.001` makes it much faster.
-It keeps a journal, and does not sync it: what it acknowledges is not durable. That is how it is
-shipped, so that is how it is measured; the table says so.
+Batching (the default here) is faster with many callers, and `--single` with few. By default
+PySyncObj sends batches and commits every 0.1 s; `--period 0.001` makes it much faster. It never
+syncs its journal, so acknowledged writes are not durable. We measure it as shipped, and note this
+below the table.
 
-The order `load` counts, by callbacks in its own thread, which is its fastest way. The order `store`
-does what our callers do: tasks of asyncio write records to a dict.
+The `load` command increments a counter through callbacks in PySyncObj's own thread, which is its
+fastest mode. The `store` command matches our workload: asyncio tasks write records to a dict.
 """
 
 from __future__ import annotations
@@ -126,8 +126,8 @@ def probe(counter: Counter) -> None:
 def main() -> None:
     parser = node_parser(__doc__)
     parser.add_argument("--memory", action="store_true")
-    parser.add_argument("--single", action="store_true", help="one entry in a message")
-    parser.add_argument("--period", type=float, help="seconds between its rounds")
+    parser.add_argument("--single", action="store_true", help="send one entry per message")
+    parser.add_argument("--period", type=float, help="seconds between replication rounds")
     options = parser.parse_args()
     peers = options.peers.split(",")
     conf: dict[str, Any] = {"appendEntriesUseBatch": not options.single}

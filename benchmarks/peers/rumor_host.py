@@ -1,4 +1,4 @@
-"""Some agents of `rumor` in one process, controlled by JSON lines: see gossip/membership.py."""
+"""Runs several `rumor` agents in one process, driven by JSON lines; see gossip/membership.py."""
 
 from __future__ import annotations
 

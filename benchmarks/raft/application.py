@@ -1,7 +1,7 @@
-"""The load of a web application, which our node program and that of etcd share.
+"""A web application workload, shared by the node programs for quorum and etcd.
 
-The order `handle` makes a worker busy for the rest of its life. The order `pause` measures one
-caller that pauses between its calls, so that each call finds the servers asleep.
+The `handle` command keeps a worker busy until it exits. The `pause` command measures a single
+caller that pauses between calls, so that each call finds the servers idle.
 """
 
 from __future__ import annotations

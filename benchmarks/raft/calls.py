@@ -1,22 +1,23 @@
-"""`do` and `read` from asyncio, beside etcd and PySyncObj; then raw proposals.
+"""Compares `do` and `read` from asyncio with etcd and PySyncObj, then measures raw proposals.
 
     python -m benchmarks [--only do,read,propose] [--secret] [--plot calls.svg]
 
-Three durable servers on loopback keep a dict of 1,000 orders (`benchmarks.raft.orders`). They have
-a secret, so their connections are encrypted; those of the peers and of `propose` are not. The dict
-is filled before the measurement. In the rows marked `small` it has 150 orders, which is few enough
-for the servers to digest it after a write; the peers go on to write all 1,000 keys there too.
+Three durable servers on loopback replicate a prefilled dict of 1,000 orders
+(`benchmarks.raft.orders`). A cluster secret encrypts their connections; the peers and `propose` run
+unencrypted. In the rows marked `small`, the dict holds 150 orders, few enough for the servers to
+compute its digest after a write. The peers still write all 1,000 keys in those rows.
 
-Each caller has one call in flight. It is in the leader's process, in a follower's, or in a process
-that connects to the leader. In the rows of `client processes` each caller has a process,
-like the workers of a web server, and two are given each server. `propose` is the layer below `do`:
-bytes from trio to an empty state machine.
+Each caller has one call in flight, and runs in the leader's process, a follower's process, or a
+client connected to the leader. In the `client processes` rows, each caller is a separate process,
+like a web worker, with two per server. `propose` is the layer below `do`: it sends bytes from trio
+to an empty state machine.
 
-Two rows have three workers under `quorum serve`, of which one calls and pauses in turn. Their
-rate leaves the pauses out. In `busy application`, the worker on the leader's machine computes.
+Two rows run three workers under `quorum serve`, one of which pauses between calls. Their throughput
+excludes the pauses. In `busy application`, the worker on the leader's machine is CPU-bound.
 
-The systems take turns, so that a change in the machine's speed affects all alike. Each run has a
-new cluster, and only one exists at a time, because an idle peer may use much CPU time.
+Runs are interleaved, so that changes in the machine's speed affect all systems equally. Each run
+starts a new cluster. Only one cluster runs at a time, because even an idle peer can use a lot of
+CPU.
 
 A peer is measured if it is installed: `pip install pysyncobj aetcd`, `etcd` on the PATH, and
 `benchmarks/peers/build hashicorp`. To measure a class of your own, use `quorum bench`.
@@ -159,12 +160,12 @@ def report(
 def parse_options(argv: list[str] | None) -> argparse.Namespace:
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--only", type=lambda text: text.split(","), default="do,read,propose")
-    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma between")
+    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma-separated")
     parser.add_argument(
-        "--secret", action="store_true", help="compare with ourselves without a secret"
+        "--secret", action="store_true", help="compare quorum with and without a secret"
     )
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.5, help="measured in each run")
+    parser.add_argument("--seconds", type=float, default=0.5, help="duration of each run")
     options = parser.parse_args(argv)
     if not set(options.only) <= {"do", "read", "propose"}:
         parser.error("--only takes do, read and propose, with commas")

@@ -1,8 +1,8 @@
 """How long a client's writes and watches pause when the leader fails; see `failover --clients`.
 
-Each trial has three new servers and a client, each in a network namespace. The client begins at the
-leader, writes one value after the other, and watches them. Then the leader meets a fault that does
-not end. A pause is the longest time without an acknowledged write, or without a reported change.
+Each trial starts three servers and a client, each in its own network namespace. The client connects
+to the leader, writes values sequentially and watches them. The leader then fails permanently. The
+pause is the longest gap between acknowledged writes, or between watch events.
 """
 
 from __future__ import annotations

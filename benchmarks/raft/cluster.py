@@ -1,7 +1,7 @@
-"""Our node program for raw proposals, and those of the peers. `quorum._bench.cluster` runs them.
+"""The node programs for raw proposals, ours and the peers'. `quorum._bench.cluster` runs them.
 
-Any implementation, in any language, can be measured against ours, in turn and in the same run, if
-it answers the orders that `benchmarks/node.py` describes.
+You can compare any implementation, in any language, with ours in interleaved runs. It only has to
+handle the commands that `benchmarks/node.py` describes.
 """
 
 from __future__ import annotations

@@ -2,9 +2,9 @@
 
     benchmarks/peers/build hashicorp && python -m benchmarks compare
 
-Three processes on loopback, durable commands of 128 bytes, callers in the leader's process. In each
-run every program gets a fresh cluster, and the programs take turns in each workload. Lease reads
-are compared with the peer's linearizable reads, because hashicorp/raft has no lease reads.
+Three processes on loopback commit durable 128-byte commands from callers in the leader's process.
+Each run starts a fresh cluster per program, and the programs take turns on each workload.
+hashicorp/raft has no lease reads, so ours are compared with its ordinary linearizable reads.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def main(argv: list[str] | None = None) -> None:
     parser = parser_for(__doc__)
     add_against(parser)
     parser.add_argument("--runs", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=1.0, help="measured for each workload")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of each workload")
     options = parser.parse_args(argv)
     note = ""
     if options.quick:

@@ -3,13 +3,13 @@
     python -m benchmarks failover [--trials 20] [--calm 600] [--against pysyncobj] [--plot F]
     python -m benchmarks failover --clients [--trials 3]
 
-Each trial: a fresh cluster with default settings under load, SIGKILL of the leader's process, and
-the time until a survivor acknowledges a write that was proposed afterwards. Then one more cluster
-is loaded by 256 callers for `--calm` seconds: its term must not change. The reference is the
-election timeout, below which no failure is noticed.
+Each trial puts a fresh cluster with default settings under load, kills the leader with SIGKILL, and
+measures the time until a survivor acknowledges a new write. The result is also shown relative to
+the election timeout. Finally, 256 callers load another cluster for `--calm` seconds, during which
+its term must not change.
 
-With `--clients` it measures what a client sees instead: how long its writes and its watches pause
-when the leader is killed, frozen or cut off, beside etcd. That needs network namespaces.
+`--clients` instead measures how long a client's writes and watches pause when the leader is killed,
+frozen or partitioned, compared with etcd. This mode needs network namespaces.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def main(argv: list[str] | None = None) -> None:
     parser = parser_for(__doc__, plot=True)
     add_against(parser)
     parser.add_argument("--trials", type=int, help="20 by default; with --clients, 3")
-    parser.add_argument("--clients", action="store_true", help="the pauses that a client sees")
+    parser.add_argument("--clients", action="store_true", help="measure the pauses a client sees")
     parser.add_argument("--calm", type=float, default=60.0, help="seconds of full load")
     options = parser.parse_args(argv)
     if options.quick:

@@ -1,12 +1,14 @@
-"""Large states: the time of a snapshot and of a restart, and lookups while a registry is saved.
+"""Measures snapshot time, restart time, and lookup latency during a backup, for large states.
 
     python -m benchmarks large [object | registry]
 
-`object` fills a replicated dict with a million numbers, and another with 300,000 records. A
-follower takes a snapshot, is killed, and is back when it answers a linearizable read. `registry`
-writes 100,000 instances with one check each through `/v1/txn`, and does the same with Consul if
-`consul` is installed. Its killed server is back when it has applied a later write itself. Each
-figure is from one run, and lower is better.
+`object` fills one replicated dict with a million numbers and another with 300,000 records. A
+follower takes a snapshot, is killed, and counts as recovered once it serves a linearizable read.
+
+`registry` writes 100,000 instances with one check each through `/v1/txn`, and does the same with
+Consul if it is installed. A killed server counts as recovered once it has applied a later write.
+
+Each figure comes from a single run, and lower is better.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("what", nargs="?", choices=("object", "registry"), help="default: both")
     parser.add_argument("--numbers", type=int, default=1_000_000)
     parser.add_argument("--records", type=int, default=300_000)
-    parser.add_argument("--instances", type=int, default=100_000, help=f"in units of {PER_NODE}")
+    parser.add_argument("--instances", type=int, default=100_000, help=f"a multiple of {PER_NODE}")
     options = parser.parse_args(argv)
     if options.quick:
         options.numbers, options.records, options.instances = 1000, 300, WRITERS * PER_NODE

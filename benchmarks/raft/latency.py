@@ -2,7 +2,7 @@
 
     python -m benchmarks latency [--against pysyncobj] [--plot F]
 
-The lower bound (floor) is one loopback round trip plus one sync of the same bytes, both measured in
+The lower bound (floor) is one loopback round trip plus an fsync of the same bytes, both measured in
 this run. The ratio is a command's latency divided by the floor.
 """
 

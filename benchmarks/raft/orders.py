@@ -1,4 +1,4 @@
-"""The record that the benchmark `calls` sends to us and to our peers."""
+"""The record that the `calls` benchmark writes to every system."""
 
 from __future__ import annotations
 

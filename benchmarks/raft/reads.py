@@ -1,10 +1,11 @@
-"""Linearizable reads per second at the leader: by a round of messages, and under a lease.
+"""Measures linearizable read throughput on the leader, with ReadIndex and with a lease.
 
     python -m benchmarks reads [--callers 1,16,256] [--plot F]
 
-A closed loop of read barriers in the leader's process; what is read afterwards from the machine is
-a plain call. The reference is a round of messages for each batch of readers (ReadIndex). Proposals
-of the same cluster, in the same run, show how much cheaper reads are than writes.
+Callers in the leader's process run read barriers in a closed loop; reading the state machine
+afterwards is a plain function call. The baseline is ReadIndex, which needs one round of messages
+per batch of readers. The same run also measures proposals, to show how much cheaper reads are than
+writes.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__, plot=True)
     add_against(parser)
-    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma between")
+    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma-separated")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3.0)
     options = parser.parse_args(argv)

@@ -1,4 +1,4 @@
-"""The replicated class of the benchmarks `calls` and `large`, with the arguments of its calls."""
+"""The replicated class and call arguments for the `calls` and `large` benchmarks."""
 
 from __future__ import annotations
 

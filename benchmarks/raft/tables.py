@@ -1,9 +1,9 @@
-"""A large `Table`: a page, a count, a write and its memory, in CPU time.
+"""Measures a large `Table`: the CPU time of pagination, counts and writes, and memory usage.
 
     python -m benchmarks tables [--rows 1000000] [--against OTHER/.venv/bin/python]
 
-Half of the rows are open. `--against` names the interpreter of another release of quorumkit, which
-then runs the same workload. A release without `Table.select` reads pages and counts with `where`.
+Half of the rows have the status "open". `--against` runs the same workload in an interpreter with
+another release of quorumkit. Releases without `Table.select` paginate and count with `where`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Durable operations per second, three processes on loopback, by the number of callers.
+"""Measures durable write throughput by number of callers, with three processes on loopback.
 
     python -m benchmarks throughput [--against pysyncobj] [--callers 1,16,256] [--memory] [--plot F]
 
-A closed loop: each caller in the leader's process has one command under way; an operation counts
-when it was acknowledged, that is, synced by a majority (`--memory`: held by one). Every cell has a
-fresh cluster, and the programs take turns. Without a peer the reference is one caller; `many`
-stands for calls of `propose_many` with 100 commands each.
+Callers run in a closed loop in the leader's process, each with one command in flight. A write
+counts once it is acknowledged, that is, synced by a majority (or, with `--memory`, received by a
+majority). Each cell uses a fresh cluster, and the programs take turns. Without a peer, the baseline
+is a single caller. `many` means `propose_many` with 100 commands per call.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__, plot=True)
     add_against(parser)
-    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma between")
-    parser.add_argument("--size", type=numbers, default=[128], help="bytes of a command")
+    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma-separated")
+    parser.add_argument("--size", type=numbers, default=[128], help="command size in bytes")
     parser.add_argument("--nodes", type=int, default=3, help="servers in the cluster")
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3.0, help="measured in each cell")
-    parser.add_argument("--memory", action="store_true", help="nothing is written to disk")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each run")
+    parser.add_argument("--memory", action="store_true", help="write nothing to disk")
     options = parser.parse_args(argv)
     if options.quick:
         options.callers, options.runs, options.seconds = [4], 1, 0.3

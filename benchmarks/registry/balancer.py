@@ -1,10 +1,11 @@
-"""The load balancer: its cost beside a direct request; latency and failures beside round robin.
+"""Measures the load balancer's overhead, and compares latency and failures with round robin.
 
     python -m benchmarks balancer [--quick] [--json]
 
-Five providers run in another process. For the cost they answer at once, and the CPU time of this
-process is counted. For the latency four of them take 10 ms and one takes 100 ms. It is
-measured with one caller and with eight, who also wait for each other in this process's event loop.
+Five instances run in another process. To measure overhead, they respond immediately, and this
+process's CPU time is compared with direct requests. To measure latency, four instances take 10 ms
+and one takes 100 ms. Latency is measured with one caller, and with eight that compete for this
+process's event loop.
 
 The failures are counted in a simulation; see `benchmarks.registry.balancer_simulation`.
 """

@@ -1,10 +1,10 @@
-"""The load balancer beside plain round robin, under faults, on a virtual clock.
+"""Compares the load balancer with plain round robin under faults, in virtual time.
 
-Four consumers call five instances for 40 s. An instance has four workers and a queue, and needs
-40 ms for a request on average. A fault lasts from second 5 to second 30. Requests are not
-idempotent unless a scenario says so, so that retries hide no bad choice. Plain round robin follows
-the registry and goes on to the next instance if a connection is refused; it does nothing else.
-All policies get the same requests at the same times.
+Four consumers call five instances for 40 s. Each instance has four workers and a queue, and takes
+40 ms per request on average. A fault lasts from second 5 to second 30. Requests are not idempotent
+unless a scenario says so, because retries would hide bad choices. Plain round robin only follows
+the registry and tries the next instance if a connection is refused. All policies receive the same
+requests at the same times.
 """
 
 from __future__ import annotations

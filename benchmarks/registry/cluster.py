@@ -1,4 +1,4 @@
-"""The registry under measurement: three durable servers and two client agents, all on loopback."""
+"""The registry under test: three durable servers and two client agents, all on loopback."""
 
 from __future__ import annotations
 

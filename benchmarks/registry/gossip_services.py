@@ -1,10 +1,11 @@
-"""Services with gossip replication among real processes: convergence time and traffic.
+"""Measures the convergence time and traffic of gossip-replicated services in real processes.
 
     python -m benchmarks gossip_services [--agents 50] [--rate 50] [--seconds 10] [--json] [--quick]
 
-Each process is one `catalog` agent without servers, with five instances. A change is a registration
-with another port. It has converged when the last agent has received it. Bytes are those of the
-loopback interface, headers included, so run this in a network namespace of its own (`unshare -n`).
+Each process is a serverless `catalog` agent with five instances. A change re-registers an instance
+with a different port, and has converged once every agent has received it. Traffic is read from the
+loopback interface's counters, headers included, so run this in its own network namespace
+(`unshare -n`).
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ def main(arguments: Sequence[str]) -> None:
     """Measure, and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--agents", type=int, default=50)
-    parser.add_argument("--rate", type=float, default=50, help="changes a second")
+    parser.add_argument("--rate", type=float, default=50, help="changes per second")
     parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--quick", action="store_true")

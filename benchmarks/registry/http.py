@@ -1,4 +1,4 @@
-"""A minimal HTTP client that can load a server: one connection, one request at a time.
+"""A minimal HTTP client for load generation: one connection, one request at a time.
 
 All compared servers get the same client, so differences are due to the servers. Responses must have
 a Content-Length.

@@ -1,8 +1,8 @@
 """Measures key-value throughput over HTTP and in the leader's process, compared with etcd.
 
-Over HTTP both are asked by the same client (`benchmarks.registry.http`), by as many connections, at
-the leader's own port: ours by Consul's API, etcd by its JSON gateway. The gateway is etcd's slower
-interface (gRPC is the other), so this compares the two HTTP paths, and no more.
+Over HTTP, the same client (`benchmarks.registry.http`) opens the same number of connections
+directly to each leader. It uses Consul's API for our registry and the JSON gateway for etcd. The
+gateway is slower than etcd's gRPC interface, so this compares only the two HTTP paths.
 """
 
 from __future__ import annotations

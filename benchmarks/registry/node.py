@@ -1,12 +1,13 @@
-"""One agent under measurement, driven by JSON lines on its standard input.
+"""One agent under test, driven by JSON lines on its standard input.
 
     python -m benchmarks.registry.node --id 0 --peers 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 \
         --dir D [--http 8001,8002,8003] [--client 127.0.0.1:7004]
 
-Agent `id` of the servers that are the peers; or, with `--client`, a client agent that joins them
-and listens there. Commands: {"cmd": "role"}, {"cmd": "load", "what": "put", "c": 16, "warm": 1,
-"secs": 3} (a closed loop of c callers in this process; "get", "stale" and "lookup" likewise);
-one JSON line answers. `python -m benchmarks registry` is the way to run it for figures.
+It runs server number `--id` from `--peers` or, with `--client`, a client agent that listens on that
+address and joins the servers. It responds to each command with one JSON line. The commands are
+{"cmd": "role"} and {"cmd": "load", "what": "put", "c": 16, "warm": 1, "secs": 3}, which runs c
+callers in a closed loop in this process; "what" can also be "get", "stale" or "lookup". To get
+results, run `python -m benchmarks registry`.
 """
 
 from __future__ import annotations
@@ -101,8 +102,8 @@ async def serve(options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = node_parser(__doc__)
-    parser.add_argument("--http", default="", help="ports for HTTP, one for each id")
-    parser.add_argument("--client", default="", help="be a client agent, and listen there")
+    parser.add_argument("--http", default="", help="HTTP ports, one per ID")
+    parser.add_argument("--client", default="", help="run a client agent on this address")
     logging.basicConfig(level=logging.ERROR)
     tune_collector()  # as `catalog agent` does
     switch_threads_often()

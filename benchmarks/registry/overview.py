@@ -1,14 +1,16 @@
-"""The registry's figures: three durable servers and two client agents, all processes on loopback.
+"""Measures a registry of three durable servers and two client agents, as processes on loopback.
 
     python -m benchmarks registry [--only discovery,waiting,size,cache,kv] [--against etcd]
         [--quick] [--json] [--plot F]
 
-Each figure is shown with its target, if it has one. `discovery`: how soon what one agent writes is
-seen at another. `waiting`: ten thousand queries that wait for other things, and a thousand
-subscribers of one service. `size`: a hundred thousand instances. `cache`: a subscriber's own copy.
-`kv`: keys per second; with `--against etcd` the same over HTTP at etcd's leader, by the same
-client. Every part but `cache` has a fresh cluster. The load generator shares the machine with the
-servers, so with few processors its own work is in every figure.
+`discovery` measures how soon a write through one agent is visible at another. `waiting` runs 10,000
+unrelated blocking queries, and 1,000 subscribers to one service. `size` registers 100,000
+instances. `cache` reads a subscriber's local cache. `kv` measures key-value throughput; with
+`--against etcd`, the same HTTP client also measures etcd's leader.
+
+Each figure is shown with its target, if it has one. Every part except `cache` starts a fresh
+cluster. The load generator shares the machine with the servers, so with few cores its overhead
+affects every figure.
 """
 
 from __future__ import annotations
@@ -201,11 +203,11 @@ def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--only", type=parts, default=list(PARTS), metavar="PART,...")
-    parser.add_argument("--against", choices=["etcd"], help="beside the keys over HTTP")
+    parser.add_argument("--against", choices=["etcd"], help="compare kv throughput over HTTP")
     parser.add_argument("--runs", type=int, default=300, help="samples for each latency")
     parser.add_argument("--instances", type=int, default=100_000)
-    parser.add_argument("--callers", type=int, default=16, help="concurrent callers for keys")
-    parser.add_argument("--seconds", type=float, default=3.0, help="for each rate of keys")
+    parser.add_argument("--callers", type=int, default=16, help="concurrent callers for kv")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each kv run")
     options = parser.parse_args(argv)
     progress, rows = Progress(len(options.only)), []
     for name in options.only:

@@ -1,7 +1,7 @@
 """Measures how soon blocking queries and subscribers see a change.
 
-The load generator takes all times on its own clock. It calls the agents over their sockets, and
-always waits at another agent than the one it writes to.
+The load generator takes all timestamps from its own clock. It calls the agents over their sockets,
+and always writes to one agent and waits on another.
 """
 
 from __future__ import annotations

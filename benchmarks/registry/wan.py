@@ -197,10 +197,10 @@ async def measure(options: argparse.Namespace, progress: Progress) -> Rows:
 def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__)
-    parser.add_argument("--delay", type=float, default=40.0, metavar="MS", help="one way")
+    parser.add_argument("--delay", type=float, default=40.0, metavar="MS", help="one-way delay")
     parser.add_argument("--runs", type=int, default=100, help="samples for each latency")
-    parser.add_argument("--kills", type=int, default=10, help="kills of the provider")
-    parser.add_argument("--seconds", type=float, default=60.0, help="at rest")
+    parser.add_argument("--kills", type=int, default=10, help="number of failover trials")
+    parser.add_argument("--seconds", type=float, default=60.0, help="idle seconds to measure")
     options = parser.parse_args(argv)
     progress = Progress(4)
     rows = trio.run(measure, options, progress)

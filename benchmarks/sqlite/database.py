@@ -2,14 +2,14 @@
 
     python -m benchmarks sqlite
 
-Three durable servers run on loopback. Writers on the leader's machine insert rows with random keys
-of 32 bytes and values of 1 KiB, one in each transaction. Only successful writes count. dqlite is
-measured if `dqlite-benchmark` is installed (Debian: go-dqlite). The scan reads a table of 8 MB,
-which is larger than SQLite's cache, from the server's file. The Django page makes 28 queries, at a
-follower; see `django_page.py`. PostgreSQL is measured if it and psycopg2 are installed.
+Three durable servers run on loopback. Writers on the leader's machine insert one row per
+transaction, with a random 32-byte key and a 1 KiB value. Only successful writes count. The scan
+reads an 8 MB table, larger than SQLite's cache, from the server's file. The Django page runs 28
+queries on a follower; see `django_page.py`. dqlite is included if `dqlite-benchmark` is installed
+(Debian: go-dqlite), and PostgreSQL if it and psycopg2 are installed.
 
-The systems do not do the same work. A transaction of quorumkit-sqlite begins with a read barrier,
-and its SQL runs in another process than the server.
+The systems do not do the same work: a quorumkit-sqlite transaction begins with a read barrier, and
+its SQL runs outside the server's process.
 """
 
 from __future__ import annotations

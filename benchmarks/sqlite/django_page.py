@@ -1,8 +1,8 @@
-"""A Django page with 28 queries, and a PostgreSQL to compare with.
+"""A Django page with 28 queries, and a PostgreSQL server to compare with.
 
-The page shows 25 orders with their customers to a user who is logged in. With SQLite, Django opens
-a connection for each page, as by default. PostgreSQL keeps its connection, on loopback without TLS.
-It has no standby, which a read would not ask anyway.
+The page shows 25 orders and their customers to a logged-in user. With SQLite, Django opens a
+connection per request, which is its default. PostgreSQL uses a persistent loopback connection
+without TLS. It has no standby, since reads would not involve one anyway.
 """
 
 from __future__ import annotations

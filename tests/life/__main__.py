@@ -1,7 +1,7 @@
-"""Take an application through incidents and runbooks, and check that it heals after each.
+"""Soak test: put an application through incidents and runbooks, and check that it recovers.
 
     python -m tests.life class --seed 7                     each step once, in a random order
-    python -m tests.life sqlite --seed 7 --steps 30         a beginning and 30 random steps
+    python -m tests.life sqlite --seed 7 --steps 30         a first step and 30 random steps
     python -m tests.life registry --steps grow,lose_disk    exactly these steps
 
 The exit status is 0 if all checks have passed, 1 if one has failed, and 2 for invalid arguments.
@@ -56,8 +56,8 @@ def _parser() -> ArgumentParser:
     )
     add = parser.add_argument
     add("kind", choices=KINDS)
-    add("--seed", type=int, default=1, help="chooses the steps, and which server each one hits")
-    add("--steps", default=str(len(LATER_STEPS)), help="a number, or names with commas")
+    add("--seed", type=int, default=1, help="selects the steps and the servers they affect")
+    add("--steps", default=str(len(LATER_STEPS)), help="a count, or comma-separated step names")
     add("--patience", type=float, default=PATIENCE, help="seconds to wait for each condition")
     return parser
 

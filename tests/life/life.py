@@ -1,7 +1,7 @@
-"""One life: its steps in order, and all checks after each of them.
+"""One soak test run: executes the steps in order, with all checks after each step.
 
-`steps` and `checks` are written for a `site`, which has three `machines` and their `load`. What
-differs between a class, SQLite and a registry is in `kinds`.
+`steps` and `checks` operate on a `site`, which consists of three `machines` and their `load`.
+`kinds` contains the code specific to a replicated class, SQLite or a registry.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Break each rule in turn, and check that a test fails: `python -m tests.sabotage all`."""
+"""Mutation tests: break each rule in turn, and check that a test fails."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> 
         description="Break one rule at a time, in memory only, and show what detects it. A "
         "broken rule that goes undetected is a gap in the tests.",
     )
-    parser.add_argument("name", nargs="*", default=["all"], help="rows, or all (the default)")
-    parser.add_argument("--json", action="store_true", help="one JSON list instead of a table")
-    parser.add_argument("--list", action="store_true", help="print names and pitfalls, run nothing")
+    parser.add_argument("name", nargs="*", default=["all"], help="mutations to run (default: all)")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
+    parser.add_argument("--list", action="store_true", help="list the mutations and exit")
     parser.add_argument(
-        "--within", metavar="TEST", help="run this pytest item with the rule broken"
+        "--within", metavar="TEST", help="run this pytest item with the mutation applied"
     )
     options = parser.parse_args(arguments)
     unknown = [name for name in options.name if name != "all" and name not in rows]

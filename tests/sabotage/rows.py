@@ -1,9 +1,8 @@
-"""A row of the sabotage table: a deliberately broken rule, and the checks that must detect it.
+"""A mutation, or *row*: a deliberately broken rule, and the checks that must detect it.
 
-A row is a function that breaks one rule of the shipped code, by patches that are taken back; its
-docstring is the mistake in a sentence. `@broken` names the watchers that must detect it: runs of
-the simulator from seeds, the search of every order of events, the crash at every effect, or a test
-by its name.
+A row is a function that temporarily patches the library to break one rule. Its docstring describes
+the bug in one sentence. `@broken` names the checks (*watchers*) that must detect it: seeded
+simulations, the exhaustive search, a crash injected at every effect, or a named test.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Run a simulator of the project: `python -m tests.simulation NAME [OPTION...]`."""
+"""Run one of the simulators: `python -m tests.simulation NAME [OPTION...]`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# The `catalog` command in a container, for kubernetes.yaml and compose.yaml. From the root of the repository:
+# The `catalog` image for kubernetes.yaml and compose.yaml. Build it from the repository root:
 #
 #     docker build -f apps/agent/deploy/catalog.Containerfile -t catalog:local .
 

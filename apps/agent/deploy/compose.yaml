@@ -1,4 +1,4 @@
-# Three servers of the registry; see docs/containers.md. They use neither a secret nor access control.
+# Three registry servers; see docs/containers.md. They use neither a secret nor access control.
 name: catalog
 
 x-server: &server

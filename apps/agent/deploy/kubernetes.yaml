@@ -1,4 +1,4 @@
-# Three servers of the registry; see docs/containers.md. They use neither a secret nor access control.
+# Three registry servers; see docs/containers.md. They use neither a secret nor access control.
 apiVersion: v1
 kind: Service
 metadata:
@@ -44,7 +44,7 @@ spec:
       labels: {app: catalog-server}
     spec:
       enableServiceLinks: false
-      securityContext:             # with that of the container, it meets the profile `restricted`
+      securityContext:             # with the container's context, meets the `restricted` profile
         runAsNonRoot: true
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
@@ -77,7 +77,7 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: CATALOG_AGENT, value: "$(POD_IP):8300"}
-          readinessProbe:          # this server has the state, and its vote counts: the next one may stop
+          readinessProbe:          # ready once caught up and voting, so the next pod can safely stop
             httpGet: {path: /v1/status/ready, port: 8500}
             periodSeconds: 5
             timeoutSeconds: 3

@@ -1,4 +1,4 @@
-"""gRPC through the load balancer: `balancer.pick()` serves any protocol. It needs grpcio.
+"""gRPC through the load balancer: `balancer.pick()` works with any protocol. It needs grpcio.
 
 Prints:
     before: ['ann', 'bob']
@@ -22,7 +22,7 @@ channel = cache(grpc.insecure_channel)
 
 
 def greet(balancer: Balancer) -> str:
-    """Call any instance. The method is idempotent, so another instance may be asked again."""
+    """Call any instance. The method is idempotent, so it can be retried on another instance."""
     pick = balancer.pick()
     while True:
         with pick as instance:
@@ -38,7 +38,7 @@ def greet(balancer: Balancer) -> str:
 
 
 def serve(name: str, agent: Agent) -> Any:
-    """Start an instance that answers with its name, and register it."""
+    """Start an instance that responds with its name, and register it."""
     methods = {"Greet": grpc.unary_unary_rpc_method_handler(lambda *_: name.encode())}
     server = grpc.server(
         ThreadPoolExecutor(), [grpc.method_handlers_generic_handler("Greeter", methods)]

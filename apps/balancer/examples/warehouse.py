@@ -1,11 +1,11 @@
-"""Web workers that provide a service, call it, and keep a row in a table of the registry.
+"""Web workers that provide a service, call it, and keep an ephemeral row in the registry.
 
 Usage: warehouse.py NAME HOST:PORT DIRECTORY NUMBER_OF_FOUNDERS [SEED:PORT ...]
  then: export CATALOG_AGENT=HOST:PORT
        uvicorn --factory warehouse:registered_app --host HOST --port 8000 --workers 2
 
-The first line runs a server of the registry, and the others run the workers of the same machine.
-`python -m tests.life registry` operates this program.
+The first line runs a registry server, and the others run the workers on the same machine.
+The soak test `python -m tests.life registry` runs this program.
 
 Tokens are enforced. The servers read the secret of the management token from MANAGEMENT_TOKEN, and
 the workers read theirs from CATALOG_TOKEN. `warehouse.py create-token` creates that token, once.
@@ -39,7 +39,7 @@ FEE = 50
 
 @dataclass(frozen=True)
 class Order:
-    """Its customer chooses the key, so the balancer can repeat a request safely."""
+    """An order. The customer chooses its key, so the balancer can safely retry a request."""
 
     key: str
     note: str
@@ -48,7 +48,7 @@ class Order:
 
 @dataclass(frozen=True)
 class Worker:
-    """A process of a web server. Its row ends with it."""
+    """A web worker process. Its row is ephemeral."""
 
     name: str
 
@@ -70,7 +70,7 @@ class Warehouse(Registry):
     @needs(Need("warehouse", WRITE))
     @quorum.command
     def add_worker(self, worker: Worker, holder: Holder) -> None:
-        """List a worker, until ten seconds after its process has died."""
+        """Add a worker, whose row expires ten seconds after its process dies."""
         self.workers.hold(worker.name, worker, holder, ttl=10)
 
     def all_orders(self) -> tuple[Order, ...]:
@@ -121,7 +121,7 @@ async def create_token() -> None:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    """Give each worker its row, a balancer, and the present size of both tables."""
+    """Give each worker its row, a balancer, and the current size of both tables."""
     agent, token, state = os.environ["CATALOG_AGENT"], os.environ["CATALOG_TOKEN"], app.state
     state.counts = {}
 
@@ -168,7 +168,7 @@ async def place_orders(orders: list[Order]) -> Response:
 
 @app.get("/summary")
 async def show_summary() -> dict[str, object]:
-    """Answer from this worker's local copies, without asking a server."""
+    """Respond from this worker's local cache, without contacting a server."""
     providers = app.state.balancers["warehouse"].statistics()
     return {
         "worker": os.getpid(),

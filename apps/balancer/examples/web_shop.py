@@ -3,9 +3,10 @@
     python web_shop.py                 an agent and two instances in this process
     python web_shop.py ann 10.0.0.11:9000 10.0.0.11:8300 ca.pem shop.pem shop.key
 
-The second form runs one instance until SIGTERM. Its arguments are a name, its own address, that of
-the agent on its machine, and the TLS files if the agent has TLS. CATALOG_TOKEN may hold an access
-token. Try `curl 10.0.0.11:9000/any` and `/leader`. It needs Starlette, uvicorn and httpx.
+The second form runs one instance until SIGTERM. Its arguments are the instance's name and address,
+the local agent's address, and the TLS files if the agent uses TLS. Set CATALOG_TOKEN if you need an
+access token. Try `curl 10.0.0.11:9000/any` and `/leader`. The example needs Starlette, uvicorn and
+httpx.
 
 Prints:
     ann leads
@@ -63,7 +64,7 @@ async def campaign(registry: aio.Catalog, name: str, check_id: str) -> None:
     """Lead whenever this instance is elected.
 
     If the process is killed, its check fails within a second, which ends its leadership. The next
-    leader starts after `lock_delay`: the time that a leader has to notice its loss and stop.
+    leader starts after `lock_delay`, which gives the old leader time to notice and stop.
     """
     while True:
         try:
@@ -71,14 +72,14 @@ async def campaign(registry: aio.Catalog, name: str, check_id: str) -> None:
                 "shop/leader", name.encode(), service_checks=[check_id], lock_delay=2
             ):
                 print(name, "leads", flush=True)
-                await asyncio.Event().wait()  # the leader's work; a loss of leadership cancels it
-        except CatalogError as error:  # also until the check has passed for the first time
+                await asyncio.Event().wait()  # the leader's work; cancelled if leadership is lost
+        except CatalogError as error:  # also raised until the health check first passes
             print(f"{name} tries the election again: {error}", file=sys.stderr)
             await asyncio.sleep(1)
 
 
 async def hello(request: Request) -> PlainTextResponse:
-    """Answer other instances, and the health check."""
+    """Respond to other instances and to the health check."""
     return PlainTextResponse(f"hello from {request.state.name}\n")
 
 
@@ -88,7 +89,7 @@ async def call_any(request: Request) -> PlainTextResponse:
 
 
 async def leader(request: Request) -> PlainTextResponse:
-    """Name the instance that leads."""
+    """Return the name of the current leader."""
     return PlainTextResponse((await request.state.registry.leader("shop/leader") or b"") + b"\n")
 
 
@@ -112,7 +113,7 @@ async def running(name: str, agent: str) -> AsyncIterator[str]:
 
 
 async def poll(url: str, wanted: str) -> str:
-    """Request a page until it contains a text."""
+    """Poll a page until it contains the expected text."""
     async with httpx.AsyncClient(timeout=30, trust_env=False) as http:
         while True:
             text = (await http.get(url)).text
@@ -122,7 +123,7 @@ async def poll(url: str, wanted: str) -> str:
 
 
 async def demonstrate() -> None:
-    """Start two instances, and stop the one that leads."""
+    """Start two instances, then stop the leader."""
     async with (
         aio.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent,
         AsyncExitStack() as last,

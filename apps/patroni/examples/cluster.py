@@ -31,7 +31,7 @@ HTTP = build_opener(ProxyHandler({}))
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    """Poll a condition, and raise TimeoutError if it does not come true."""
+    """Poll until a condition holds, or raise TimeoutError."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while not condition():
         if time.monotonic() > deadline:
@@ -110,7 +110,7 @@ class Machine:
         victims = list(roots)
         for root in roots:
             with suppress(psutil.NoSuchProcess):
-                root.suspend()  # so that it starts no further child
+                root.suspend()  # so that it cannot start more children
                 victims += root.children(recursive=True)
         for victim in victims:
             with suppress(psutil.NoSuchProcess):
@@ -118,7 +118,7 @@ class Machine:
         self.process, self._killed = None, victims
 
     def wait_down(self) -> None:
-        """Wait until the killed processes are gone. PostgreSQL does not start before that."""
+        """Wait for the killed processes to exit. PostgreSQL cannot restart until then."""
         psutil.wait_procs(self._killed, timeout=10)
 
     def store_seconds(self) -> float:
@@ -131,7 +131,7 @@ class Machine:
         return (after - before).total_seconds()
 
     def ask(self, path: str) -> dict[str, Any]:
-        """Return the answer of Patroni's REST API; empty unless its status is 200."""
+        """Return the response from Patroni's REST API; empty unless the status is 200."""
         try:
             with HTTP.open(f"http://{self.api}/{path}", timeout=2) as response:
                 return dict(json.load(response))
@@ -148,7 +148,7 @@ class Machine:
 
 
 class Cluster:
-    """Three machines, and clients that try to insert rows at both databases all the time."""
+    """Three machines, and clients that continuously try to insert rows into both databases."""
 
     def __init__(self, store: str, directory: Path, binaries: Path) -> None:
         directory.mkdir()
@@ -181,7 +181,7 @@ class Cluster:
         self.wait_write()
 
     def close(self) -> None:
-        """End all processes."""
+        """Stop all processes."""
         self._closed.set()
         self.kill()
 
@@ -210,7 +210,7 @@ class Cluster:
         wait_until("there is a primary with a synchronous standby", is_healthy)
 
     def wait_write(self, machine: Machine | None = None) -> None:
-        """Wait until a row that is sent from now on is acknowledged, by this machine or any."""
+        """Wait until a new write is acknowledged, by the given machine or else by any."""
         first = next(self._rows)
         wait_until(
             "a write succeeds",
@@ -220,7 +220,7 @@ class Cluster:
         )
 
     def longest_gap(self, start: int) -> float:
-        """Return the most seconds between two entries of `acknowledged`, from this position on."""
+        """Return the longest gap in `acknowledged` from this position on, in seconds."""
         return max(late[0] - early[0] for early, late in pairwise(self.acknowledged[start:]))
 
     def lost_rows(self) -> int:

@@ -49,7 +49,7 @@ def all_killed(cluster: Cluster) -> None:
 
 
 def switchover(cluster: Cluster) -> None:
-    """Exchange the roles with `patronictl`."""
+    """Swap primary and standby with `patronictl`."""
     cluster.patronictl("switchover", "--candidate", cluster.standby.name, "--force")
     cluster.wait_write(cluster.standby)
 
@@ -120,7 +120,7 @@ def play(cluster: Cluster, event: Callable[[Cluster], str | None]) -> float:
 
 
 def compare(clusters: list[Cluster], runs: int) -> None:
-    """Measure both clusters at rest together, then their failures in turn."""
+    """Measure both idle clusters concurrently, then inject failures into each in turn."""
     figures: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     processes = [machine.process for cluster in clusters for machine in cluster.machines]
     for process in processes:

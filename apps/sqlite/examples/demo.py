@@ -55,7 +55,7 @@ class Machine:
         self.processes: list[subprocess.Popen[bytes]] = []
 
     def start(self, *words: str) -> subprocess.Popen[bytes]:
-        """Start a module of Python on this machine."""
+        """Run a Python module on this machine."""
         variables = {
             "SHOP_DATABASE": str(self.database),
             "DJANGO_SETTINGS_MODULE": "shop_site.settings",
@@ -85,7 +85,7 @@ class Machine:
             raise SystemExit(f"`{line}` has failed.")
 
     def kill(self) -> None:
-        """End all processes at once."""
+        """Kill all processes at once."""
         for process in self.processes:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
@@ -128,7 +128,7 @@ def visit_admin(first: Machine, second: Machine) -> str:
 
 
 def tell_story(machines: list[Machine], members: str, confirmed: list[str]) -> None:
-    """Migrate, kill the leader and bring it back, while customers order."""
+    """Migrate, kill the leader and restart it, while customers place orders."""
 
     def after_more_orders(text: str) -> None:
         goal = len(confirmed) + 50
@@ -187,5 +187,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines end, too
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines stop too
     main()

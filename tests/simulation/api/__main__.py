@@ -30,7 +30,7 @@ def run_seeds(
 ) -> int:
     """Be the command of the simulator with this name."""
     parser = argparse.ArgumentParser(prog=f"python -m tests.simulation {name}", description=purpose)
-    parser.add_argument("--seeds", type=int, default=20, help="how many runs")
+    parser.add_argument("--seeds", type=int, default=20, help="number of seeds to run")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--trace", action="store_true", help="print the events and logs of a run")
     options = parser.parse_args(arguments)

@@ -26,19 +26,19 @@ GARBAGE_MIN = 50_000
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; the exit code is 1 after a violation."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation gossip", description=__doc__)
-    parser.add_argument("--scenario", choices=sorted(SCENARIOS), help="measure this instead")
-    parser.add_argument("--seeds", type=int, help="how many runs; 20 if not given, or the usual")
+    parser.add_argument("--scenario", choices=sorted(SCENARIOS), help="run this benchmark instead")
+    parser.add_argument("--seeds", type=int, help="number of seeds (default: 20, or per scenario)")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument(
-        "--periods", type=float, default=150, help="length of the phase with faults"
+        "--periods", type=float, default=150, help="protocol periods of fault injection"
     )
-    parser.add_argument("--seconds", type=float, help="stop after that much time, seeds or not")
-    parser.add_argument("--nodes", type=int, help="members; drawn by each seed if not given")
-    parser.add_argument("--processes", type=int, help="share a scenario's runs")
-    parser.add_argument("--keep", type=Path, help="a file for a scenario's runs, to go on later")
+    parser.add_argument("--seconds", type=float, help="time limit, even if seeds remain")
+    parser.add_argument("--nodes", type=int, help="cluster size (default: random per seed)")
+    parser.add_argument("--processes", type=int, help="parallel processes for a scenario")
+    parser.add_argument("--keep", type=Path, help="save a scenario's runs here, to resume later")
     parser.add_argument("--records", action="store_true", help="let members publish records")
-    parser.add_argument("--trace", action="store_true", help="print what happened")
-    parser.add_argument("--json", action="store_true", help="one object instead of text")
+    parser.add_argument("--trace", action="store_true", help="print the events of a run")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of text")
     options = parser.parse_args(arguments)
     gc.set_threshold(GARBAGE_MIN)
     return _measure(options) if options.scenario else _sweep(options)

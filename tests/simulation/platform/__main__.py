@@ -1,4 +1,4 @@
-"""`python -m tests.simulation platform` treats a cluster as a container platform does."""
+"""`python -m tests.simulation platform` simulates a cluster on a container platform."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Sweep seeds: `python -m tests.simulation raft --seeds 100`; or search: `... --exhaustive`.
+"""Simulate Raft under random faults: `python -m tests.simulation raft --seeds 100`.
 
-Or play every partial partition: `... --links 5`.
+`--exhaustive` explores every ordering of events instead, and `--links 5` every partial partition.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ def main(arguments: list[str] | None = None) -> int:
         description="Run simulated Raft clusters under crashes, partitions, lost messages and slow "
         "or failing disks, and check every promise after every step. A seed decides a whole run.",
     )
-    parser.add_argument("--seeds", type=int, default=100, help="how many seeds (default 100)")
+    parser.add_argument("--seeds", type=int, default=100, help="number of seeds (default 100)")
     parser.add_argument("--first", type=int, default=1, help="the first seed (default 1)")
     parser.add_argument(
-        "--steps", type=int, default=STEPS, help=f"steps of faults in each (default {STEPS})"
+        "--steps", type=int, default=STEPS, help=f"steps with faults per seed (default {STEPS})"
     )
-    parser.add_argument("--nodes", type=int, default=3, help="voters at the start (default 3)")
-    parser.add_argument("--json", action="store_true", help="one JSON object instead of text")
+    parser.add_argument("--nodes", type=int, default=3, help="initial voters (default 3)")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of text")
     parser.add_argument(
         "--trace",
         nargs="?",
@@ -42,7 +42,7 @@ def main(arguments: list[str] | None = None) -> int:
         "has a violation, and always for a single seed",
     )
     parser.add_argument(
-        "--soak", type=float, metavar="SECONDS", help="run real drivers and journals for so long"
+        "--soak", type=float, metavar="SECONDS", help="run real drivers and journals this long"
     )
     search.add_options(parser)
     link_table.add_options(parser)

@@ -1,4 +1,4 @@
-"""The command line of the partial partitions: options, and the table."""
+"""Command-line options and output for the partial partition tests."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         type=int,
         choices=range(2, len(LETTERS) + 1),
         metavar="SERVERS",
-        help="instead of seeds, play every topology of links between 2 to 5 servers; "
+        help="instead of seeds, test every topology of links between 2 to 5 servers; "
         "--first decides the timeouts",
     )
     group.add_argument(

@@ -1,4 +1,4 @@
-"""The command line of the exhaustive search: options, and the report."""
+"""Command-line options and output for the exhaustive search."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     """The options of `--exhaustive`; without a `--budget` it is the default one."""
     group = parser.add_argument_group("exhaustive search")
     group.add_argument(
-        "--exhaustive", action="store_true", help="try every order of events instead of seeds"
+        "--exhaustive", action="store_true", help="try every ordering of events instead of seeds"
     )
     group.add_argument(
-        "--depth", type=int, default=DEPTH, help=f"events in a history (default {DEPTH})"
+        "--depth", type=int, default=DEPTH, help=f"maximum events per history (default {DEPTH})"
     )
     group.add_argument(
-        "--seconds", type=float, default=SECONDS, help=f"stop after these (default {SECONDS:.0f})"
+        "--seconds", type=float, default=SECONDS, help=f"time limit (default {SECONDS:.0f})"
     )
     group.add_argument(
         "--budget",
         nargs="*",
         metavar="NAME=COUNT",
         default=[],
-        help="how often each may happen: "
+        help="maximum occurrences of each event: "
         + ", ".join(f"{each.name}={int(each.default or 0)}" for each in attrs.fields(Budget)),
     )
 

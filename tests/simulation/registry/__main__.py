@@ -27,17 +27,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tests.simulation registry", description=__doc__
     )
-    parser.add_argument("--seeds", type=int, default=20, help="how many runs")
+    parser.add_argument("--seeds", type=int, default=20, help="number of seeds to run")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--length", type=float, help="seconds of faults in a run")
-    parser.add_argument("--datacenters", type=int, default=1, metavar="N", help="joined by a WAN")
+    parser.add_argument("--length", type=float, help="seconds of fault injection per run")
+    parser.add_argument("--datacenters", type=int, default=1, metavar="N", help="data centres to run")
     parser.add_argument(
-        "--traffic", action="store_true", help="print what data centres say to each other at rest"
+        "--traffic", action="store_true", help="print the idle traffic between data centres"
     )
     parser.add_argument(
         "--fuzz", type=int, metavar="N", help="send N extreme requests to real servers instead"
     )
-    parser.add_argument("--json", action="store_true", help="one object instead of text")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of text")
     options = parser.parse_args(arguments)
     if options.traffic:
         for line in table():

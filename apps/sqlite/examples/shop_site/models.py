@@ -4,7 +4,7 @@ from django.db import models
 
 
 class Order(models.Model):
-    """Its customer chooses the key, and can therefore repeat a request safely."""
+    """An order. The customer chooses its key, so a request can safely be retried."""
 
     key = models.UUIDField(unique=True)
     note = models.TextField(blank=True)

@@ -9,11 +9,11 @@ DATABASES = {
         "ENGINE": "django.db.backends.sqlite3",
         "NAME": quorum_sqlite.declare(os.environ["SHOP_DATABASE"]),
         "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 20},
-        "CONN_MAX_AGE": None,  # a connection can stay open, even through a restore
+        "CONN_MAX_AGE": None,  # a connection can stay open, even across a restore
     }
 }
 
-DEBUG = True  # so that Django serves the styles of its admin pages
+DEBUG = True  # so that Django serves the admin stylesheets
 SECRET_KEY = "only for this demo"
 ROOT_URLCONF = "shop_site.urls"
 STATIC_URL = "static/"

@@ -30,7 +30,7 @@ def place_orders(request: HttpRequest) -> HttpResponse:
 
 
 def show_summary(_request: HttpRequest) -> HttpResponse:
-    """Say how many orders this worker sees."""
+    """Return how many orders this worker sees."""
     return JsonResponse({"worker": os.getpid(), "orders": Order.objects.count()})
 
 

@@ -149,7 +149,7 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
     while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
         height -= 1
     if (tolerance := overview["failure_tolerance"]) is not None:
-        raft += f", servers that may still fail: {tolerance}"
+        raft += f", failure tolerance: {tolerance}"
     now = _local(overview["time_ms"], "%T")
     lines = [f"{overview['datacenter']} at {now}: {raft}"]
     for one in tables:

@@ -26,7 +26,7 @@ async def test_the_overview_has_the_failure_tolerance_and_the_ports(autojump_clo
         await trio.sleep(6)
         after = await node.call(Overviews.overview)
 
-    assert before[0].endswith("servers that may still fail: 1")
+    assert before[0].endswith("failure tolerance: 1")
     assert any(node.address in line for line in before)
     assert 0 == after.failure_tolerance
 
