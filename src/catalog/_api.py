@@ -342,8 +342,9 @@ class Catalog(BaseCatalog):
             node: the node that the session is tied to.
             name: a human-readable label.
             ttl: the time to live in seconds, or `None` if the session needs no renewal.
-            behaviour: what happens to the session's keys when it ends.
-            lock_delay: how long its keys cannot be acquired after the session ends, in seconds.
+            behaviour: what happens to the session's keys when it is invalidated.
+            lock_delay: how long its keys cannot be acquired after the session is invalidated, in
+                seconds.
             checks: IDs of node or service checks. The session is invalidated if any becomes
                 critical.
 
@@ -374,7 +375,7 @@ class Catalog(BaseCatalog):
     async def sessions(
         self, node: str = "", *, consistency: Consistency = Consistency.DEFAULT
     ) -> tuple[SessionRecord, ...]:
-        """Return all sessions, or those of a node, sorted by ID."""
+        """Return all sessions, or one node's sessions, sorted by ID."""
         return (await self.query(ReadOptions(consistency), Sessions.all, node)).value
 
     async def acquire(
@@ -387,7 +388,8 @@ class Catalog(BaseCatalog):
 
         Raises:
             Refused: another session holds the key (`LOCKED`), the previous holder's lock delay is
-                still in effect (`LOCK_DELAYED`), or this session has ended (`UNKNOWN_SESSION`).
+                still in effect (`LOCK_DELAYED`), or this session was invalidated
+                (`UNKNOWN_SESSION`).
 
         """
         check_write(key, value, flags)
@@ -420,7 +422,7 @@ class Catalog(BaseCatalog):
             ttl: the time to live in seconds. Without renewal, the session expires after one to two
                 TTLs.
             lock_delay: how long a lost session's keys cannot be acquired, in seconds.
-            behaviour: what happens to the session's keys when it ends.
+            behaviour: what happens to the session's keys when it is invalidated.
             service_checks: IDs of checks on the agent's node. The session is invalidated if any
                 becomes critical, which detects a killed process sooner than the TTL does.
 

@@ -53,7 +53,7 @@ class AgentCollector(Collector):
 
 @contextmanager
 def exported(agent: Monitored | Facade[Any, Any], registry: CollectorRegistry) -> Iterator[None]:
-    """Register an agent for the `with` block; also one of `catalog.aio` or `catalog.blocking`."""
+    """Register an agent for the `with` block, including `aio` and `blocking` agents."""
     with collected(AgentCollector(agent), registry):
         yield
 

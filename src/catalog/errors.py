@@ -89,7 +89,7 @@ class CallRefused(Refused, CatalogError):
 
 
 class SessionLost(CatalogError):
-    """A session ended, or lost a key, before its owner released it.
+    """A session was invalidated or lost a key before its owner released it.
 
     Another session may hold the lock by now, so the block was cancelled. Stop using the protected
     resource, and acquire the lock again.

@@ -43,7 +43,7 @@ Validator: TypeAlias = Callable[[Any, "Attribute[Any]", Any], None]
 
 
 def text_line(chars_max: int) -> Validator:
-    """Return a validator that refuses empty or longer texts, and control characters."""
+    """Return a validator that rejects empty or overlong strings, and control characters."""
 
     def check(self: object, attribute: Attribute[Any], value: object) -> None:
         if not isinstance(value, str):
@@ -116,7 +116,7 @@ def check_text(self: object, attribute: Attribute[Any], value: object) -> None:
 
 
 def check_number(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse everything but finite floats."""
+    """Reject anything but a finite float."""
     if not isinstance(value, float) or not math.isfinite(value):
         raise ValueError(f"{field_name(self, attribute)} must be a finite float, not {value!r}")
 
@@ -138,7 +138,7 @@ check_names = each_of(check_name, NAMES_MAX, "names")
 
 
 def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, object]) -> None:
-    """Refuse metadata that is too large, or not a mapping of str to str."""
+    """Reject metadata that is too large, or not a mapping of str to str."""
     if not value:
         return
     where = field_name(self, attribute)

@@ -114,7 +114,7 @@ class Application:
 class Witness:
     """Tells a signal for this process alone from a broadcast, which the application has too.
 
-    A process cannot see that difference. So a tiny second child waits beside the application. No
+    A process cannot see that difference. So a tiny second child waits alongside the application. No
     one has a reason to signal it, except by Ctrl-C, `killpg`, or a walk over all our processes.
     """
 

@@ -23,12 +23,13 @@ class Tuning:
         stamp_interval: time without an entry after which the leader appends an empty one, so that
             cluster time survives a restart of all servers. Further pauses double, up to ten
             minutes. None: never, but `open_replica` uses 5 s if a command takes a `Moment`.
-        thrifty_after: after so many rounds, each within `commit_delay` of the one before, the
+        thrifty_after: after this many rounds, each within `commit_delay` of the one before, the
             leader sends rounds only to a majority. The other followers receive a batch after at
             most four times `commit_delay`. This saves messages and syncs; `commit_delay=0` disables
             it.
-        snapshot_entries: also take a snapshot after each so many entries. In a simulation no log is
-            expensive to apply, and this makes snapshots happen at known indexes.
+        snapshot_entries: also take a snapshot whenever this many entries have accumulated. In a
+            simulation no log is expensive to apply, and this makes snapshots happen at known
+            indexes.
         entries_max: entries in one AppendEntries message.
         inflight_max: AppendEntries messages without a reply that a leader sends to one follower.
         inflight_bytes_max: payload bytes without a reply that a leader sends to one follower. One
@@ -98,8 +99,8 @@ class Config:
             and reports that it is not ready. This keeps a stalled disk from blocking the cluster or
             its clients. Set it above the longest acceptable `fsync`.
         commit_delay: how long an idle leader waits before notifying followers of a commit, unless
-            entries or a heartbeat carry the news first. Smaller values unblock follower reads
-            sooner; 0 costs one extra message per isolated write.
+            entries or a heartbeat carry the commit index first. Smaller values unblock follower
+            reads sooner; 0 costs one extra message per isolated write.
         command_bytes_max: maximum command size, up to 64 MiB. Larger commands raise `ValueError`. A
             `catalog` agent needs at least 2 MiB.
         message_bytes_max: size limit for batching commands into one message between servers. A

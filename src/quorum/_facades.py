@@ -154,5 +154,5 @@ def missing_from_replica(replica: Any, name: str) -> Any:
 
 
 def make_error(error: Ended) -> Stopped:
-    """Return the error for a call to a server whose context manager has ended."""
+    """Return the error for a call to a server whose context manager has exited."""
     return Stopped(error.reason, in_doubt=error.in_doubt)

@@ -81,7 +81,7 @@ class Parts(TypedDict):
 
 
 def parse_members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
-    """Return the addresses by name, from a table or a text like `n1=host:port,n2=host:port`."""
+    """Return the addresses by name, from a table or a string like `n1=host:port,n2=host:port`."""
     if isinstance(value, str):
         pairs = [
             (name.strip(), address.strip())

@@ -12,7 +12,7 @@ HALF_DONE = "The step is only partly done: discard this core, and correct its dr
 
 
 def invalid_time(now: float, last: float) -> ValueError:
-    """Return the error for a step whose time is not finite, or is before that of the last step."""
+    """Return the error for a step whose time is not finite, or has gone backwards."""
     return ValueError(
         f"now={now} is not a finite time from that of the last step ({last}) on: use one monotonic "
         f"clock, such as time.monotonic"

@@ -18,7 +18,7 @@ def check_replaceable(path: Path) -> None:
 
 
 def unfinished_path(path: Path) -> Path:
-    """Return a random name beside a file, so that no user's file and no other writer has it."""
+    """Return a random sibling path that collides with no user file or other writer."""
     return path.with_name(f"{path.name}.{os.urandom(6).hex()}.new")
 
 

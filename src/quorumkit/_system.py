@@ -35,7 +35,7 @@ IS_WINDOWS: Final = sys.platform == "win32"
 
 
 def signals_named(*names: str) -> tuple[signal.Signals, ...]:
-    """Return those of these signals that the system has."""
+    """Return the subset of these signals that the system supports."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
@@ -205,7 +205,7 @@ def _sync_drive(descriptor: int, full_sync: int) -> None:
 
 
 def lock_file(path: Path) -> ExitStack:
-    """Lock a file, which is created if needed, until the result is closed or the process ends.
+    """Lock a file, which is created if needed, until the result is closed or the process exits.
 
     A forked child does not keep the lock.
 
@@ -299,7 +299,7 @@ if hasattr(os, "register_at_fork"):
 def wait_for_sockets(
     to_read: list[socket.socket], to_write: list[socket.socket], seconds: float
 ) -> None:
-    """Wait at most this long until a socket is ready, or closed. Ctrl-C ends the wait.
+    """Wait at most this long until a socket is ready, or closed. Ctrl-C interrupts the wait.
 
     `to_read` includes `to_write`.
     Outside Windows, `select` cannot be used in a process that has more than 1,024 open files.
@@ -350,7 +350,7 @@ def is_uwsgi_master() -> bool:
 
 
 def acquire(lock: Lock, seconds: float) -> bool:
-    """Wait at most this long for a lock, and return whether it was acquired. Ctrl-C ends the wait.
+    """Wait at most this long for a lock, and return whether it was acquired. Ctrl-C interrupts the wait.
 
     On Windows a signal does not wake a thread that waits for a lock, so it waits in short steps.
     """

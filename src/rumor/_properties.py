@@ -49,5 +49,5 @@ class QuestionProperties(Facade[C, Question]):
 
 
 def make_error(error: Ended) -> AgentClosed:
-    """Return the error for a call to an agent whose context manager has ended."""
+    """Return the error for a call to an agent whose context manager has exited."""
     return AgentClosed(str(error))

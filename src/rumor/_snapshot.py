@@ -17,7 +17,7 @@ large::
 
 Appended records are not fsynced; a rewritten file is. If the process dies during a write, the last
 record is incomplete; if the machine crashes, more may be missing. Reading stops at the first
-damaged record, and the ones before it are used. A rewrite goes to a temporary file, which then
+corrupt record, and the ones before it are used. A rewrite goes to a temporary file, which then
 replaces the original.
 """
 
@@ -112,7 +112,7 @@ def members_in_snapshot(data: bytes) -> dict[Name, Address]:
 
 
 def read(data: bytes) -> Snapshot:
-    """Read the bytes of a file, up to the first damaged record.
+    """Read the bytes of a file, up to the first corrupt record.
 
     Raises :class:`~rumor.ProtocolError` if the file is not a snapshot.
     """

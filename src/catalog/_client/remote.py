@@ -106,7 +106,7 @@ class RemoteAgent:
         return self._connections.heard_at
 
     async def answer(self, call: AgentCall) -> Any:
-        """Return the answer of the home, or of any agent if that makes no difference."""
+        """Return the response from the home agent, or from any agent if any will do."""
         hold = self._hold
         if call.offer.method is Subscribers.follow:  # its subscriber must learn of each failure
             return await self._connections.send(await self._connections.reach(self._anyone()), call)

@@ -1,4 +1,4 @@
-"""The loop that renews a session or a kept row.
+"""The loop that renews a session or an ephemeral row.
 
 The servers end a lease no sooner than its time to live after they have received the last renewal.
 So its holder counts from the moment at which it *sent* the last one that succeeded (Chubby's
@@ -43,7 +43,7 @@ class Renewal:
     """Why the latest renewal has not succeeded."""
 
     async def run(self, ttl: float, sent: float) -> None:
-        """Renew a lease that was asked for at `sent`, until the servers say that it has ended."""
+        """Keep renewing a lease requested at `sent`, until the servers report that it is gone."""
         due, self.problem = sent + self._share * ttl, PAUSED
         while True:
             await trio.sleep_until(due)

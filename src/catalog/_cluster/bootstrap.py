@@ -73,7 +73,7 @@ class BootstrapState:
 
     @property
     def digest(self) -> str:
-        """The digest of the locked set for gossip, or "?" and that of the proposal, or empty."""
+        """The digest of the locked set for gossip, or "?" and the proposal's digest, or empty."""
         return f"?{_digest(self.proposal)}" if self.proposal else _digest(self.voters)
 
 

@@ -153,8 +153,8 @@ async def publish(gossip: rumor.Agent, agents: KnownAgents, state: BootstrapStat
 async def follow_servers(agents: KnownAgents, links: Link) -> None:
     """Tell the Raft links the addresses of the other servers of this cluster.
 
-    A server that does not take part in Raft yet answers no connection. The links do not get its
-    address, because they would wait for it before a bootstrap.
+    A server that does not take part in Raft yet does not respond to connections. The links do not
+    get its address, because they would wait for it before a bootstrap.
     """
     while True:
         for name, address in agents.servers.items():
@@ -166,11 +166,11 @@ async def follow_servers(agents: KnownAgents, links: Link) -> None:
 async def call_founders(
     gossip: rumor.Agent, agents: KnownAgents, home: DataDirectory, server: Server
 ) -> None:
-    """Keep calling each sole founder that is gone, so that it founds no second cluster.
+    """Keep calling each missing sole founder, so that it cannot bootstrap a second cluster.
 
     A server with `bootstrap_expect=1` would do so if it returned with an empty disk.
 
-    Gossip itself tries failed members too rarely, and forgets them in a restart. The calls go on
+    Gossip itself tries failed members too rarely, and forgets them in a restart. The calls continue
     until the founder takes part in Raft. That gossip shows it as alive is not enough, because it
     may have refuted its failure without learning of any other member.
     """

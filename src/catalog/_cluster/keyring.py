@@ -100,7 +100,7 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
     """Return the keys of an agent, or those between data centres; `None`: gossip is not encrypted.
 
     Raises:
-        StartError: the file is damaged or cannot be read.
+        StartError: the file is corrupt or cannot be read.
 
     """
     text = config.encrypt_wan if wan else config.encrypt

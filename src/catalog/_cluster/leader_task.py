@@ -38,8 +38,8 @@ async def repeat_while_leading(
 ) -> None:
     """Repeat some work while this server leads, until cancelled.
 
-    The work lives for one term: it begins when the state has all acknowledged writes, and is
-    cancelled when the leadership ends.
+    The work runs for one term: it begins when the state has all acknowledged writes, and is
+    cancelled when leadership is lost.
 
     Args:
         server: the Raft server.

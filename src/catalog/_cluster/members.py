@@ -70,7 +70,7 @@ class KnownAgents:
         await self._wakeup.wait()
 
     def wake(self) -> None:
-        """End all calls of `wait_change`."""
+        """Wake all callers of `wait_change`."""
         self._wakeup.set()
         self._wakeup = trio.Event()
 

@@ -16,7 +16,7 @@ from quorumkit._tls.certificates import certificate_names
 
 @frozen
 class ServersOnly(quorum.Tls):
-    """Refuses certificates of client agents and users, even if they have a server's name."""
+    """Rejects certificates of client agents and users, even if they have a server's name."""
 
     role: str = field(kw_only=True)
     """The name in the certificates of all servers."""

@@ -52,7 +52,7 @@ class SocketNetwork:
 
     @property
     def expects_call(self) -> bool:
-        """See `Network.expects_call`. The calls are those of `call_founders`."""
+        """See `Network.expects_call`. These calls come from `call_founders`."""
         config = self.config
         if config.data_dir is None or not parse_address(config.bind)[1]:
             # It has no disk to lose, or its port is random, so no server could call it.

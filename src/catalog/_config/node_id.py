@@ -19,7 +19,7 @@ FILE: Final = "node-id"
 
 
 def with_node_id(config: AgentConfig) -> AgentConfig:
-    """Return the settings with a node ID: that of the settings or of `data_dir`, or a new one.
+    """Return the settings with a node ID: configured, saved in `data_dir`, or newly generated.
 
     Raises:
         StartError: the file in `data_dir` cannot be read or written, or does not contain a UUID.

@@ -13,7 +13,7 @@ from catalog.errors import ConfigError
 
 
 def check_protection(config: AgentConfig) -> None:
-    """Raise `ConfigError` if the agent would be open to strangers; with `insecure`, only warn."""
+    """Raise `ConfigError` if unauthenticated peers could connect; with `insecure`, only warn."""
     is_insecure = os.environ.get("QUORUM_INSECURE", "").lower() in ("1", "true", "yes", "on")
     if config.insecure or is_insecure or config.tls_cert is not None or config.read_secret():
         for warning in agent_warnings(config):

@@ -89,7 +89,7 @@ def read_saved(path: Path, parse: Callable[[bytes], T], remedy: str) -> T | None
     """Return the parsed content of a file; `None` if it does not exist.
 
     Raises:
-        StartError: the file cannot be read, or it is damaged; the message then ends with `remedy`.
+        StartError: the file cannot be read, or it is corrupt; the message then ends with `remedy`.
 
     """
     try:

@@ -94,7 +94,7 @@ class Trust:
         """Validate an agent's files, and return the certificate's expiry time.
 
         Raises:
-            ConfigError: the files cannot be used, or other agents would refuse the certificate.
+            ConfigError: the files cannot be used, or other agents would reject the certificate.
 
         """
         try:

@@ -1,7 +1,7 @@
 """Agent-side service and node reads, which merge Raft and gossip instances.
 
 The index of a result is the sum of the servers' index and this agent's gossip index, so it changes
-with either part. A read that concerns no gossip instance is the servers' answer, unchanged.
+with either part. A read that concerns no gossip instance is the servers' response, unchanged.
 
 While the servers do not answer, a lookup of a gossip service reuses the Raft instances from the
 last response, or else it is `partial`. Lookups without any instance fail, and so do lists, because

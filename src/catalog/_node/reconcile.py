@@ -69,8 +69,8 @@ def reconcile(
     case. Within each list the order does not matter.
 
     Args:
-        nodes: the nodes in the leader's replica after a barrier, by name. Only those of servers
-            need to have their instances.
+        nodes: the nodes in the leader's replica after a barrier, by name. Only server nodes need to
+            include their instances.
         members: all members that gossip knows, by name.
         leader: the name of the leader's node.
 

@@ -135,7 +135,7 @@ def written(new: T, old: Any) -> T:
 
 
 def check_cas(cas: int | None, old: Any, what: str, *names: str) -> None:
-    """Raise `Refused` if the row `old` (`None`: absent) has another index than `cas` expects.
+    """Raise `Refused` if the index of `old` (`None` if absent) does not match `cas`.
 
     `cas` (compare and set) is the modify index that the row must have, 0 if it must not exist, or
     `None` to skip the comparison. `what` describes the row, with a `%r` for each of the names.

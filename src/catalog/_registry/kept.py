@@ -234,7 +234,7 @@ class Holders:
 
     @needs()
     def exists(self, fingerprint: str) -> bool:
-        """Return true while the hold that a `RowHeld` names has not ended."""
+        """Return true while the hold that a `RowHeld` names is still active."""
         tables = _kept_tables(registry())
         return any(table.holds.where("fingerprint", fingerprint) for table in tables)
 
@@ -248,7 +248,7 @@ class Holders:
     @needs(_needs_to_release, _needs_to_renew)
     @quorum.command
     def renew(self, holder: str) -> bool:
-        """Give a hold its whole time again; return false if it has ended."""
+        """Reset a hold's TTL; return false if the hold no longer exists."""
         tables = _tables_of(holder)
         for table in tables:
             table.timers.start_lease(holder, table.holds[holder].ttl)
@@ -257,7 +257,7 @@ class Holders:
     @needs(_needs_to_release)
     @quorum.command
     def release(self, holder: str) -> None:
-        """End a hold, and remove its row unless another block shares that."""
+        """Release a hold, and remove its row unless another block shares the row."""
         for table in _tables_of(holder):
             table._end_hold(holder)  # noqa: SLF001 - hidden from clients
 

@@ -1,9 +1,9 @@
 """The RPC client: one connection per agent, multiplexing concurrent calls.
 
-There are three kinds of errors: nothing was sent (`Unreachable`), the call was sent and no answer
-came (`ConnectionLost`), or the agent answered with an error, which is re-raised here. A call has no
-timeout, because a method may block, but the connection is dropped if the agent stops answering
-pings.
+There are three kinds of errors: nothing was sent (`Unreachable`), the call was sent and no response
+arrived (`ConnectionLost`), or the agent responded with an error, which is re-raised here. A call
+has no timeout, because a method may block, but the connection is dropped if the agent stops
+answering pings.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ class Connection:
         return pending.answer.body
 
     async def run(self) -> None:
-        """Carry calls and answers until the connection ends."""
+        """Carry calls and responses until the connection closes."""
         try:
             async with self._channel.stream, trio.open_nursery() as nursery:
                 nursery.start_soon(self._channel.write)
@@ -271,7 +271,7 @@ class Connections:
         raise Unreachable("; ".join(map(reason_of, errors)) or why) from cause
 
     async def wait_end(self, address: Address) -> None:
-        """Wait until the connection to this address has ended; return at once if there is none."""
+        """Wait until the connection to this address has closed; return at once if there is none."""
         if (connection := self._open.get(address)) is not None:
             await connection.ended.wait()
 

@@ -16,7 +16,7 @@ class Unreachable(errors.NoServers):
 
 
 class ConnectionLost(errors.Indeterminate):
-    """A call was sent, and no answer came."""
+    """A call was sent, but no response arrived."""
 
     heard_at = -inf
     """When the agent last sent anything, on trio's clock."""

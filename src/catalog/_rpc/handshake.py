@@ -106,7 +106,7 @@ class Handshake:
     identity: ClusterIdentity = Factory(ClusterIdentity)
 
     def hello(self, purpose: str = CALLS, detail: str = "", *, relayed: bool = False) -> Frame:
-        """Return the present `Hello` of this end."""
+        """Return the current `Hello` of this end."""
         cluster_id = self.identity.id
         return Hello(
             self.cluster, self.name, cluster_id, purpose, detail, is_relayed=relayed
@@ -121,7 +121,7 @@ class Handshake:
         *,
         relayed: bool = False,
     ) -> tuple[trio.abc.Stream, Hello | Exception]:
-        """Begin as the caller. Return the agent's `Hello`, or why it refuses this purpose."""
+        """Begin as the caller. Return the agent's `Hello`, or why it rejects this purpose."""
         await stream.send_all(MAGIC)
         if self.trust is not None:
             assert isinstance(stream, trio.SocketStream), "only sockets have TLS"

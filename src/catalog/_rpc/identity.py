@@ -35,11 +35,11 @@ class ClusterIdentity:
             await self._changed.wait()
 
     def accepts(self, theirs: str) -> bool:
-        """Return whether an agent with this ID may answer requests of ours."""
+        """Return whether an agent with this ID may answer our requests."""
         return theirs == self.id or not self.id or succeeds(theirs, self.id)
 
     def check(self, theirs: str) -> None:
-        """Raise `OtherCluster` unless an agent with this ID may answer requests of ours."""
+        """Raise `OtherCluster` unless an agent with this ID may answer our requests."""
         if not self.accepts(theirs):
             where = f"the cluster with ID {theirs[:64]}" if theirs else "no cluster yet"
             raise OtherCluster(
@@ -47,12 +47,12 @@ class ClusterIdentity:
             )
 
     def learn(self, theirs: str) -> None:
-        """Take this ID if it is the first one, or that of a successor."""
+        """Adopt this ID if none is known yet, or if it belongs to a successor."""
         if self.accepts(theirs):
             self.replace(theirs)
 
     def follow(self, theirs: str) -> None:
-        """Take this ID only if it is that of a successor: it may come from a stranger."""
+        """Adopt this ID only if it belongs to a successor, because its source may be untrusted."""
         if self.id and succeeds(theirs, self.id):
             self.replace(theirs)
 

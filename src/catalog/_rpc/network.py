@@ -29,7 +29,7 @@ class Network(Protocol):
         """True while a former cluster of this server calls it, or has not had the time to."""
 
     def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
-        """Open the gossip agent; the settings are those of `rumor.open_agent`."""
+        """Open the gossip agent; see `rumor.open_agent` for the settings."""
 
     def open_links(self) -> quorum.net.Link:
         """Return the links of the Raft server to the others of its cluster."""
@@ -39,7 +39,7 @@ class Network(Protocol):
 
 
 async def join_streams(one: trio.abc.Stream, other: trio.abc.Stream) -> None:
-    """Pass all bytes on in both directions until either stream ends, and close both."""
+    """Relay bytes in both directions until either stream closes, then close both."""
 
     async def carry(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
         with suppress(*FAULTS):

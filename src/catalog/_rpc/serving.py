@@ -73,7 +73,7 @@ class Serving:
         return self._by_purpose.total()
 
     async def serve(self, answer: Answer, offers: Offers, raw: trio.abc.Stream) -> None:
-        """Serve one connection until it ends."""
+        """Serve one connection until it closes."""
         host = peer_host(raw, "")
         CALLER_ADDRESS.set(host)
         try:

@@ -73,7 +73,7 @@ class Copy:
         return trio.current_time() - self.current_at
 
     async def until(self, is_done: Callable[[], bool]) -> None:
-        """Wait until a condition about this copy holds. Raise the error that has ended it."""
+        """Wait until a condition about this copy holds. Raise the error that stopped it."""
         while self._error is None and not is_done():
             await self._waiting.park()
         if self._error is not None:

@@ -54,7 +54,7 @@ class Route:
 
     @property
     def is_closed(self) -> bool:
-        """True once the agent or the connection has ended."""
+        """True once the agent or the connection has closed."""
         return self._nursery.cancel_scope.cancel_called
 
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - for subclasses

@@ -46,7 +46,7 @@ class Failed(Exception):
 
 
 class OrderFailed(Failed):
-    """A node has answered an order with an error. It accepts further orders."""
+    """A node responded to a command with an error. It accepts further orders."""
 
 
 @frozen
@@ -113,7 +113,7 @@ class Node:
     def cpu(self) -> float:
         """Return the node's user and system CPU time in seconds; 0 except on Linux.
 
-        Raises `Failed` if it has ended, because figures without it would be wrong.
+        Raises `Failed` if it has exited, because figures without it would be wrong.
         """
         if (status := self.process.poll()) is not None:
             raise Failed(f"`{shlex.join(self.argv)}` has ended with status {status} during the run")
@@ -150,7 +150,7 @@ class Cluster:
         raise Failed(f"{self.program.name} has elected no leader within {READY_SECONDS_MAX:g} s")
 
     async def node_at(self, place: str) -> Node:
-        """Return the present `leader`, a `follower`, or a `client` of the leader.
+        """Return the current `leader`, a `follower`, or a `client` of the leader.
 
         A client is another process of the program, which gets only `--connect HOST:PORT`.
         """

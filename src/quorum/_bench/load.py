@@ -40,7 +40,7 @@ def say(**event: object) -> None:
 
 
 async def orders() -> AsyncIterator[dict[str, Any]]:
-    """Say that this program is ready, and yield the orders until its input ends; for asyncio."""
+    """Announce readiness, then yield commands until standard input closes; for asyncio."""
     say(ev="ready")
     while line := await asyncio.to_thread(sys.stdin.readline):
         yield json.loads(line)
@@ -64,7 +64,7 @@ class Window:
         self.is_open, self._begun = True, perf_counter()
 
     def note(self, begun: float) -> None:
-        """Count a request that began at this `perf_counter`, and has just been answered."""
+        """Count a just-completed request that began at this `perf_counter` value."""
         if self.is_open:
             self.latencies[int(1e6 * (perf_counter() - begun))] += 1
 
@@ -99,7 +99,7 @@ async def run_load(request: Callable[[], Awaitable[object]], order: dict[str, An
     """Run a closed loop of `c` asyncio tasks, each with one request in flight.
 
     The result is printed when all requests are answered, so none disturbs the next measurement.
-    The first error of a request ends the loop, and is raised.
+    The first failed request stops the loop, and its error is raised.
     """
     window, errors = Window(), []
 

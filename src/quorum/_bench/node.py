@@ -20,7 +20,7 @@ from quorum.errors import CommandFailed
 
 
 async def serve(options: Namespace) -> None:
-    """Run the server or the client until the standard input ends."""
+    """Run the server or the client until the standard input is closed."""
     state = load_object(options.state)
     opening: Any
     if options.connect:

@@ -198,11 +198,11 @@ class CallBatch:
         return trio.current_time() - self.began
 
     def requests(self) -> list[bytes]:
-        """Return the calls for the next attempt. `GAP` holds the place of each that has ended."""
+        """Return the calls for the next attempt. `GAP` holds the place of each call that has finished."""
         return [GAP if call.is_over else call.request for call in self.calls]
 
     def settle(self, answers: Iterable[Any]) -> None:
-        """End each call with its answer. The answer for a `GAP` is None, and is skipped."""
+        """Complete each call with its answer. The answer for a `GAP` is None, and is skipped."""
         seconds = self.waited
         for call, answer in zip(self.calls, answers, strict=True):
             if type(answer) is bytes:
@@ -263,7 +263,7 @@ class Batches:
 
     @property
     def is_idle(self) -> bool:
-        """True if calls come one at a time: none is under way, and the last one was alone."""
+        """True if calls come one at a time: none is in flight, and the last one ran alone."""
         return self._was_alone and not self._running and self._open is None
 
     def add(self, call: QueuedCall[Any]) -> None:

@@ -125,7 +125,7 @@ class _Encoding:
 
 
 class QueryRunner:
-    """Answers the queries at one server, from its present state."""
+    """Answers the queries at one server, from its current state."""
 
     def __init__(self, server: Server, machine: Replicated[Any]) -> None:
         self.server, self.machine, self._loop = server, machine, loop_of(server)

@@ -55,7 +55,7 @@ async def retry(
     """Call `attempt` until it returns, and return its result.
 
     Args:
-        attempt: makes one request, and ends by itself within `timeout`. `Unavailable`,
+        attempt: makes one request, and returns or raises within `timeout`. `Unavailable`,
             `Indeterminate` and `Stopped` lead to another attempt, `FinalError` and all other errors
             do not.
         random: varies the pauses, so that clients do not retry at the same moment.
@@ -99,7 +99,7 @@ async def retry(
 
 
 async def within(seconds: float, attempt: Callable[[], Awaitable[T]]) -> T:
-    """Make an attempt; cancel it and raise `Indeterminate` if it has not ended in time."""
+    """Make an attempt; cancel it and raise `Indeterminate` if it has not finished in time."""
     with trio.move_on_after(max(seconds, BACKOFF_MIN)):
         return await attempt()
     raise Indeterminate("the request has got no answer in time")

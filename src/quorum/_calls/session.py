@@ -324,7 +324,7 @@ async def open_session(
 
 
 class LazySession:
-    """A session that is opened for the first command, and again after it has ended."""
+    """A session that is opened for the first command and reopened if it expires."""
 
     def __init__(self, propose: Propose, random: Random, timeout: float) -> None:
         self._propose = propose

@@ -167,7 +167,7 @@ class _SharedWatch:
 
 
 class Watches:
-    """All watches at one server: those of its clients, and those of its own process."""
+    """All watches on one server, from both its clients and its own process."""
 
     def __init__(self, runner: QueryRunner) -> None:
         self.runner = runner

@@ -119,7 +119,7 @@ def describe(plan: Plan) -> Iterator[str]:
 
 
 def copy_files(directory: Path, copy: Path) -> None:
-    """Copy the journal and the state into a new folder; after an error there is none."""
+    """Copy the journal and state into a new directory, which is removed on failure."""
     copy.mkdir(mode=0o700)
     try:
         for name in data_files(RealDisk(), directory):

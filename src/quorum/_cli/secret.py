@@ -1,4 +1,4 @@
-"""Print a new shared secret, which authenticates a cluster's peers and encrypts its traffic.
+"""Print a new cluster secret, which authenticates peers and encrypts their traffic.
 
     quorum secret > site.key
 

@@ -44,7 +44,7 @@ def election_timeout(state: State) -> None:
 
 
 def on_peer_stopped(state: State, peer: NodeId) -> None:
-    """Start an election early if the leader's process has ended.
+    """Start an election early if the leader's process has exited.
 
     The other voters notice it too, so they campaign in turn, one heartbeat apart. If the hint is
     wrong, voters in contact with the leader refuse, and PreVote changes nothing.
@@ -151,7 +151,7 @@ def _has_leader(state: State) -> bool:
 
 
 def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: ServerId = "") -> None:
-    """Count a vote or pre-vote, if it answers the request that this server has under way."""
+    """Count a vote or pre-vote, if it answers this server's current request."""
     readiness.note_vote_reply(state, sender, reply, server_id)
     if reply.term > state.term:
         become_follower(state, reply.term, None, f"{sender} is in term {reply.term}")

@@ -95,7 +95,7 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
 
 
 def reply(state: State, sender: NodeId, message: Forward, answer: Admit | Refuse) -> None:
-    """Send a follower the answer to its request."""
+    """Send a follower the response to its request."""
     if isinstance(answer, Admit):
         result = ForwardReply(state.term, message.context, answer.first)
     else:
@@ -104,7 +104,7 @@ def reply(state: State, sender: NodeId, message: Forward, answer: Admit | Refuse
 
 
 def on_forward_reply(state: State, reply: ForwardReply) -> None:
-    """Give the caller the leader's answer: an index, or a refusal."""
+    """Give the caller the leader's response: an index, or a refusal."""
     if reply.refusal == Refusal.NOT_LEADER.name:
         # It still receives our large commands, but that must no longer put off an election.
         state.leader_server_id = None
@@ -125,7 +125,7 @@ def on_forward_reply(state: State, reply: ForwardReply) -> None:
 
 
 def give_up(state: State, *, before: float = float("inf")) -> None:
-    """Refuse requests whose answers are overdue: their outcome is unknown."""
+    """Refuse requests whose responses are overdue: their outcome is unknown."""
     late = [context for context, asked in state.forwarded.items() if asked.deadline <= before]
     for context in late:
         (tag,) = state.forwarded.pop(context).tags

@@ -79,7 +79,7 @@ def grant(state: State, name: NodeId, server_id: ServerId) -> float:
 
 
 def expire(state: State) -> None:
-    """Forget the holders whose leases have ended."""
+    """Forget the holders whose leases have expired."""
     state.holders = {holder: end for holder, end in state.holders.items() if end > state.now}
 
 

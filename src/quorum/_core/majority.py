@@ -3,7 +3,7 @@
 Most decisions of a leader ask for the highest value that a majority has reached. That value is a
 log index for a commit (§5.3), the number of a round for a read (thesis 6.4), or the time of the
 last contact for CheckQuorum (thesis 6.2). In a joint configuration a majority of both sets is
-needed (§6), so the answer is the lesser of the two.
+needed (§6), so the result is the lesser of the two.
 """
 
 from __future__ import annotations

@@ -163,7 +163,7 @@ class Entries:
 
 
 def message_bytes(entries: int, payload_bytes: int) -> int:
-    """Return the largest encoded size of an AppendEntries or a Forward with so many entries."""
+    """Return the largest encoded size of an AppendEntries or a Forward with this many entries."""
     return MESSAGE_HEAD_BYTES + entries * ENTRY_HEAD_BYTES + payload_bytes
 
 

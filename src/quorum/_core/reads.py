@@ -125,7 +125,7 @@ def request_proves_term(state: State, sender: NodeId, server_id: ServerId) -> bo
       reads. A follower never adds a read to a request that it has sent, and never reuses a request
       ID, so a reply reaches only reads that began before the request left. For the same reason the
       request confirms no other read, and does not count for CheckQuorum.
-    - **Requests of an older term** never come here: `Raft` refuses them.
+    - **Requests of an older term** never come here: `Raft` rejects them.
     """
     peer = state.peers.get(sender)
     counts = peer is not None and peer.counts and peer.server_id == server_id

@@ -85,10 +85,10 @@ def become_leader(state: State) -> None:
 def on_part_received(state: State, name: NodeId, server_id: ServerId) -> None:
     """Count the arrival of a part of a large message as contact with its peer.
 
-    Heartbeats and answers queue behind a large message, so their absence does not mean that the
+    Heartbeats and responses queue behind a large message, so their absence does not mean that the
     peer has failed. Such contact confirms no round, so neither reads nor leases rely on it. A
-    follower also extends the deadlines of its requests to the leader, but not for ever, because the
-    answers may have been lost.
+    follower also extends the deadlines of its requests to the leader, but not forever, because the
+    responses may have been lost.
 
     Contact belongs to a disk, not to a name (`identity`, rule 2). If a replacement kept the lost
     disk alive, a leader would never switch to the new one, and a follower would never campaign.

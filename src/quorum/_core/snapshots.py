@@ -166,7 +166,7 @@ def _install(state: State, mark: SnapshotMark) -> None:
 
 
 def on_snapshot_sent(state: State, event: SnapshotSent) -> None:
-    """Resume replication to a follower after its snapshot transfer has ended."""
+    """Resume replication to a follower after its snapshot transfer has finished."""
     state.sending.pop(event.to, None)
     peer = state.peers.get(event.to)
     if peer is not None and peer.mode is Mode.SNAPSHOT:

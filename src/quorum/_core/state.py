@@ -518,7 +518,7 @@ class State:
 
     @property
     def stalled(self) -> bool:
-        """True if a write has been under way for longer than `Config.disk_grace`."""
+        """True if a write has been in progress for longer than `Config.disk_grace`."""
         return self.now - self.gate.stalled_since() >= self.config.disk_grace
 
     @property

@@ -59,7 +59,7 @@ def chunks_from_child(make: Callable[[], bytes]) -> Iterator[bytes]:
     """Call `make` on an image of this process as it is now, and return its result in chunks.
 
     Raises `OSError` if no process can be started. The iterator raises `ValueError` if `make` has
-    failed, and `ChildLost`. The child ends when the iterator is dropped.
+    failed, and `ChildLost`. The child exits when the iterator is dropped.
     """
     chunks = _run(make)
     next(chunks)

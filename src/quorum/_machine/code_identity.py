@@ -36,7 +36,7 @@ def identity_of(roots: Iterable[object]) -> int:
 
 
 def note_import(method: Callable[..., Any]) -> None:
-    """Let a method keep the present hash of its files, also when its module is reloaded later."""
+    """Record the current hash of a method's files, to survive module reloads."""
     if is_own(method):
         method.__dict__[_HASH] = _hash_of_module(method) or token_hex()
 
@@ -50,7 +50,7 @@ def is_own(code: object) -> bool:
 
 
 def declared_release(code: object) -> object:
-    """Return the `__release__` of a class, or else that of its module; None if there is none."""
+    """Return a class's `__release__`, or else its module's, or else None."""
     return getattr(code, "__release__", _globals(code).get("__release__"))
 
 

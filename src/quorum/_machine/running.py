@@ -98,7 +98,7 @@ def context_of(running: Running) -> Context:
 
 @contextmanager
 def serving(holds: Callable[[object], bool]) -> Iterator[None]:
-    """Within the block, refuse direct calls of commands on the objects that `holds` recognizes."""
+    """Within the block, reject direct calls of commands on the objects that `holds` recognizes."""
     _SERVERS.append(holds)
     try:
         yield

@@ -52,7 +52,7 @@ def new_session_id() -> int:
 def open_request(session: int, ttl_ms: int = 0) -> bytes:
     """Encode a request to open a session with a `new_session_id`; the TTL 0 means the maximum.
 
-    The answer is (session, ttl_ms, window): the session's ID, its time to live, and how far
+    The answer is (session, ttl_ms, window): the session's ID, its TTL, and how far
     sequence numbers may run ahead of `below`.
     """
     return _header(Request.OPEN, session, 0, 0) + _TTL.pack(ttl_ms)
@@ -69,7 +69,7 @@ def command_request(session: int, sequence: int, below: int, command: bytes) -> 
 
 
 def close_request(session: int) -> bytes:
-    """Encode a request to close a session. Its result is None, even if the session has ended."""
+    """Encode a request to close a session. Its result is None, even if the session no longer exists."""
     return _header(Request.CLOSE, session, 0, 0)
 
 

@@ -270,7 +270,7 @@ def switch_version(
 
 
 def resume_version(machine: StateMachine, version: int, index: Index) -> None:
-    """Tell a machine each version up to that of the snapshot at `index`, before it is restored.
+    """Report each version up to the snapshot's (at `index`) to a machine, before restoring.
 
     A migration in `upgrade` may fail here, because it meets a state that is about to be replaced.
     The snapshot already has its effect, so that does not stop the server.
@@ -348,7 +348,7 @@ class Failed:
 
 @frozen
 class SessionEnded(Failed):
-    """The result of a request in a session that has ended; callers get `SessionExpired`."""
+    """The result of a request in an expired or closed session; callers get `SessionExpired`."""
 
 
 @frozen

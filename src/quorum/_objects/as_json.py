@@ -35,7 +35,7 @@ def select(state: Any, field: str) -> Any:
 
 
 def to_json(value: Any) -> bytes:
-    """Encode any value, also one that a snapshot cannot hold."""
+    """Encode any value, even one that a snapshot cannot hold."""
     return json.dumps(_plain(value), separators=(",", ":")).encode()
 
 

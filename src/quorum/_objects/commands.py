@@ -137,7 +137,7 @@ class CommandMethod:
         return list(inspect.signature(self.method).parameters).index(self.moment or "") - 1
 
     def call_within(self, moment: Moment, target: Any, args: Any, kwargs: dict[str, Any]) -> Any:
-        """Call a method that takes a `Moment`, and pass that of the running command on."""
+        """Call a method that takes a `Moment`, passing the running command's moment."""
         name, position = self.moment, self._moment_position
         assert name is not None
         if position >= len(args):

@@ -188,7 +188,7 @@ def _require(rule: Callable[[], bool], action: str) -> None:
 
 
 def with_credential(credential: str, call: bytes) -> bytes:
-    """Add a token or a caller to an encoded call, unless that is empty."""
+    """Add a token or a caller to an encoded call, unless the credential is empty."""
     return cbor2.dumps([credential, call]) if credential else call
 
 

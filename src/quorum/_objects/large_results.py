@@ -49,5 +49,5 @@ def is_simulated() -> bool:
 
 
 def digest_of_answer(answer: bytes) -> bytes:
-    """Return the digest that stands for a watch's last answer, so that nobody must keep that."""
+    """Return the digest of a watch's last answer, so that the answer need not be kept."""
     return blake2b(answer, digest_size=16).digest()

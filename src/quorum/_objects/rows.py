@@ -91,7 +91,7 @@ class Rows:
         return self is other or self.is_same(other, INLINE_VALUES_MAX)
 
     def is_same(self, other: Rows, values_max: int | None = None) -> bool:
-        """Return whether both have the same values, also in fields that `==` ignores."""
+        """Return whether both have the same values, even in fields that `==` ignores."""
         if len(self.items) != len(other.items) or differ([self.frame], [other.frame], DEPTH_MAX):
             return False
         ours, theirs = self._parts(), other._parts()

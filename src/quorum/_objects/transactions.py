@@ -15,7 +15,7 @@ _UNDO_LOG: Final[ContextVar[list[Callable[[], object]] | None]] = ContextVar("un
 
 
 def in_transaction(owner: object, function: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
-    """Call a function. If it raises, undo its writes, but not those of an outer transaction.
+    """Call a function. If it raises, undo its writes, but not an outer transaction's writes.
 
     The fields of `owner` and of its parts that hold tables get their former values back too.
     """

@@ -16,7 +16,7 @@ BYTES_MAX: Final = 16 << 20
 
 
 class LastRead(NamedTuple):
-    """A result, with the digest of the answer that has led to it."""
+    """A result, with the digest of the answer that produced it."""
 
     digest: bytes
     rows: Rows

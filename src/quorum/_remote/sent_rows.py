@@ -44,7 +44,7 @@ class SentRows:
         return sent.rows if sent.digest == seen else None
 
     def find_read(self, read: Hashable, seen: bytes) -> Rows | None:
-        """Return the result that a read has got with the answer that has this digest."""
+        """Return the read result that was sent in the answer with this digest."""
         sent = self._entries.get(_place_of(read, seen))
         return sent.rows if sent is not None and sent.digest == seen else None
 

@@ -372,7 +372,7 @@ class Watch(Generic[R]):
 class LocalClient:
     """Sends the calls of a `Replica` through its own server, in batches and in a session.
 
-    The session is opened for the first command, and again if it has ended.
+    The session is opened for the first command and reopened if it expires.
     """
 
     clients: ClientPort

@@ -55,7 +55,7 @@ async def serve(
     The block is entered immediately, and calls wait for a leader. The cluster bootstraps only once
     all `members` have responded and none knows of an existing cluster, so servers that have lost
     their directories wait for the others. After that, a majority is enough. When the block exits,
-    even through cancellation, the server hands over leadership if it is the leader, and saves its
+    even through cancellation, the server transfers leadership if it is the leader, and saves its
     state.
 
     Args:

@@ -43,7 +43,7 @@ class Counters:
 
 @define
 class CallMeter:
-    """A histogram of the calls of `do` or of `read` that have ended, and their errors."""
+    """A histogram of completed `do` or `read` calls, and their errors."""
 
     buckets: list[int] = field(factory=lambda: [0] * (len(LATENCY_BOUNDS) + 1))
     seconds: float = 0.0

@@ -80,7 +80,7 @@ class Trial:
     _can_be_saved: bool = True
 
     def note(self, *, can_be_saved: bool) -> None:
-        """If this outcome is news, request a real snapshot, which reports it."""
+        """If this outcome is new, request a real snapshot, which reports it."""
         if can_be_saved != self._can_be_saved:
             self._can_be_saved = can_be_saved
             self.request_snapshot()

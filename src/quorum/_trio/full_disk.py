@@ -57,7 +57,7 @@ class FullDisk:
         self._ran_out = trio.Event()
 
     async def make_room(self, full: DiskFull, failures: int) -> None:
-        """Return when a write is worth another attempt. It has failed so many times."""
+        """Return when a write is worth another attempt. The argument counts its failures so far."""
         if failures <= COMPACTIONS_MAX:
             await self._compact_log()
         elif failures == COMPACTIONS_MAX + 1:
@@ -90,7 +90,7 @@ class FullDisk:
             await trio.sleep(config.heartbeat)  # the core orders the trim in the loop's next turn
 
     async def run(self, folder: Path | None, hand_over: Callable[[], Awaitable[None]]) -> None:
-        """End each refusal once a snapshot fits. `folder` is on the disk, if that is a real one."""
+        """Accept commands again whenever a snapshot fits. `folder` is on the disk, if that is a real one."""
         while True:
             await self._ran_out.wait()
             with trio.move_on_after(RETRY_SECONDS):

@@ -50,7 +50,7 @@ class LeaseReads:
             self.publish(self._core.leased_index()[1])
 
     def close(self) -> None:
-        """Answer no more reads, because the server stops."""
+        """Stop serving reads, because the server is shutting down."""
         self._closed, self._until = True, -inf
         publish, self.publish = self.publish, None
         if publish is not None:

@@ -156,7 +156,7 @@ class MachineHost:
         )
 
     async def close(self) -> None:
-        """Wait for the call under way, and close a machine on disk."""
+        """Wait for the call in progress, and close a machine on disk."""
         if self.thread is None:
             return self._close()
         closing = self.thread.start(self._close)
@@ -239,7 +239,7 @@ class MachineHost:
 
 
 async def is_checkpoint(snapshot: StoredSnapshot) -> bool:
-    """Return whether a snapshot has no state, and only stands for that of a machine on disk."""
+    """Return whether a snapshot is only a reference to a machine's on-disk state."""
     return snapshot.size == len(CHECKPOINT) and await snapshot.read(0, snapshot.size) == CHECKPOINT
 
 

@@ -46,7 +46,7 @@ class Offloader:
         return await self.run(partial(read, machine))
 
     async def collect(self, data: SnapshotData) -> bytes:
-        """Wait for all chunks of `run`. Commands may go on. After `ChildLost`, begin again."""
+        """Wait for all chunks of `run`. Commands may continue. After `ChildLost`, begin again."""
         if isinstance(data, bytes):
             return data
         try:

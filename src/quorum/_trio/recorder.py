@@ -5,10 +5,11 @@ that alone proves little, because many commands return None, so it also contains
 While the state is small and writes are infrequent, every write gets a digest. Otherwise the record
 uses the digests that the `DigestTaker` takes about a second after a write.
 
-A single server takes the digest before it answers. In a cluster, a server answers first: an earlier
-digest would protect nothing, because after a crash the next leader may be a follower that has not
-applied the write yet. But the digest is never put off past the next write. Only digests reveal a
-changed setting or library, so a whole burst of writes could otherwise be rewritten silently.
+A single server takes the digest before it responds. In a cluster, a server responds first: an
+earlier digest would protect nothing, because after a crash the next leader may be a follower that
+has not applied the write yet. But the digest is never put off past the next write. Only digests
+reveal a changed setting or library, so a whole burst of writes could otherwise be rewritten
+silently.
 """
 
 from __future__ import annotations
@@ -166,7 +167,7 @@ class Recorder:
                 self.take_deferred_digest()
 
     async def keep_synced(self) -> None:
-        """Sync the digests that follow the application's calls, so that they survive a power cut.
+        """Sync the digests taken after application calls, so that they survive a power failure.
 
         The renewals of a lock cause no sync, because a replay needs no proof for them.
         """

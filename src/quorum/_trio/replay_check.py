@@ -44,7 +44,7 @@ PATIENCE_TIMEOUTS: Final = 20
 def without_tail(found: Recovered, record: AppliedRecord | None) -> Recovered:
     """Drop the entries that the snapshot covers, so that no other server gets and applies them.
 
-    An earlier release may have applied these entries, and the present code could give another
+    An earlier release may have applied these entries, and the current code could give another
     result. A follower that needs them gets the snapshot instead, except in a tie.
     """
     if record and record.difference and not record.difference.outvoted:

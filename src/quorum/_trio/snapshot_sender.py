@@ -42,12 +42,12 @@ class SnapshotSender:
     _transfers: dict[NodeId, trio.CancelScope] = field(factory=dict)
 
     def start(self, order: SendSnapshot, nursery: trio.Nursery) -> None:
-        """Begin a transfer; the inbox gets `SnapshotSent` when it has ended."""
+        """Begin a transfer; the inbox gets `SnapshotSent` when it has finished."""
         self._transfers[order.to] = trio.CancelScope()
         nursery.start_soon(self._run, order)
 
     def cancel(self) -> None:
-        """End all transfers, because the next leader sends its own snapshot."""
+        """Cancel all transfers, because the next leader sends its own snapshot."""
         for scope in self._transfers.values():
             scope.cancel()
 

@@ -103,7 +103,7 @@ class SnapshotTaker:
         """
 
     def request(self) -> Waiter:
-        """Ask for a snapshot of everything applied so far; the answer is its index.
+        """Ask for a snapshot of everything applied so far; the result is its index.
 
         The waiter gets `SnapshotFailed` if it cannot be taken or saved.
         """
@@ -114,7 +114,7 @@ class SnapshotTaker:
         return waiter
 
     def close(self, error: MakeError) -> None:
-        """Give up the snapshot under way; all callers get this error."""
+        """Abort the snapshot in progress; all callers get this error."""
         self._closed = True
         for waiter in (*self._served, *self._waiters):
             waiter.fail(error())

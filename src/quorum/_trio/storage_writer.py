@@ -57,7 +57,7 @@ class StorageWriter:
 
     @property
     def is_trimming(self) -> bool:
-        """True while a trim is ordered or under way."""
+        """True while a trim is pending or in progress."""
         return not self._trimmed.is_set()
 
     async def run(self) -> None:

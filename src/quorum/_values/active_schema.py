@@ -138,7 +138,7 @@ class ActiveSchema:
         return [tuple(place.split(".")[1:]) for place in places]
 
     def check_follows(self, previous: ActiveSchema | None) -> None:
-        """Raise `MachineTooOld` if these schemas give a new field another default than we did.
+        """Raise `MachineTooOld` if these schemas disagree with ours on a new field's default.
 
         While `previous` was active, stored values lacked the field, so this server filled in its
         own default. If the cluster now records another default, our state differs from the others'.

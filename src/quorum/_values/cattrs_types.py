@@ -165,7 +165,7 @@ class Converter(Cbor2Converter):
         )
 
     def gen_structure_attrs_fromdict(self, cl: type[T]) -> Callable[[Mapping[str, Any], Any], T]:
-        """Read what `gen_unstructure_attrs_fromdict` writes, and refuse unknown fields."""
+        """Read what `gen_unstructure_attrs_fromdict` writes, and reject unknown fields."""
         origin = get_origin(cl) or cl
         late = {name: self._field_hooks(cl, name) for name in frozen_without_init(origin)}
         read = make_dict_structure_fn(

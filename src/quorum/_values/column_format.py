@@ -64,7 +64,7 @@ def _numbers(distinct: dict[Any, None], keys: list[Any]) -> bytes:
 
 
 def decimal_column(values: list[Decimal]) -> Column:
-    """Return a column of Decimals as texts, which are ten times as fast as their own CBOR."""
+    """Encode a column of Decimals as strings, which is ten times as fast as CBOR decimals."""
     return ["decimals", ["rows", list(map(_decimal_text, values))]]
 
 
@@ -79,7 +79,7 @@ def plain_of(column: Column) -> Any:
 
 
 def read_plain(column: Column, size: int) -> list[Any]:
-    """Return the converted values of a column; raise `ValueError` unless it has so many."""
+    """Return the converted values of a column; raise `ValueError` if the length is wrong."""
     match column:
         case ["rows", list(values)]:
             pass

@@ -73,7 +73,7 @@ def is_mismatch(plain: Any) -> bool:
 
 
 def deque_hooks(items: Hooks) -> Hooks:
-    """Return the conversions of a `deque`, given those of a list of its items."""
+    """Return the conversion hooks for a `deque`, given the hooks for a list of its items."""
 
     def plain(value: Any) -> Any:
         maxlen = getattr(value, "maxlen", None)

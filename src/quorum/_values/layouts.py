@@ -139,7 +139,7 @@ class Scalars(Atoms):
 
 @frozen
 class Texts(Scalars):
-    """CBOR refuses surrogates. They are not proven, so that the error names their place."""
+    """CBOR rejects surrogates. They are not proven, so that the error names their place."""
 
     def proves(self, value: Any, _seen: list[int]) -> bool:
         if type(value) is not str:

@@ -231,7 +231,7 @@ def checked_type(kind: type) -> Any:
 
 
 def is_field_type(kind: Any) -> bool:
-    """Return whether this is a class that wraps a secret or a text, such as `HttpUrl`."""
+    """Return whether this is a class that wraps a secret or a string, such as `HttpUrl`."""
     kind = get_origin(kind) or kind
     return (
         isinstance(kind, type)

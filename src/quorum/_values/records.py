@@ -106,7 +106,7 @@ def field_hint(annotation: Any, name: str) -> Any:
 
 
 def types_in(*annotations: Any) -> list[Any]:
-    """Return these types, those of their arguments and fields, and so on, each of them once."""
+    """Return these types and, recursively, their argument and field types, without duplicates."""
     found = list(annotations)
     for annotation in found:  # the list grows meanwhile
         kind = get_origin(annotation) or annotation
@@ -224,7 +224,7 @@ def _dataclass_default(field: Any) -> Callable[[], Any] | None:
 
 
 def is_typeddict(kind: Any) -> bool:
-    """Return whether this is a `TypedDict`, also of `typing_extensions`, which pydantic demands."""
+    """Return whether this is a `TypedDict`, from `typing` or (for pydantic) `typing_extensions`."""
     return isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__required_keys__")
 
 

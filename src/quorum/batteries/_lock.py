@@ -486,7 +486,7 @@ def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float =
 
 
 def check_lease(lease: float) -> None:
-    """Raise `ValueError` unless a lease can be so many seconds long."""
+    """Raise `ValueError` unless this is a valid lease duration, in seconds."""
     if not lease > 0:
         raise ValueError(f"lease is {lease} s, must be above 0")
 

@@ -68,7 +68,7 @@ class Announcer:
         return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
 
     def probe_members(self, nursery: trio.Nursery) -> None:
-        """Begin to probe each member that has announced another address than the stored one."""
+        """Start probing each member whose announced address differs from the stored one."""
         for name in self._members.everyone:
             peer = self._peers.get(name)
             if peer and (process := peer.process) and process.probed != peer.candidates(process):

@@ -112,8 +112,8 @@ class Peer:
     def send(self, frames: Sequence[bytes]) -> bool:
         """Send frames on the best connection; without one keep them, and return False.
 
-        After a crash of the peer the newest connection is the one that works. When it ends, the one
-        before it is used again.
+        After a crash of the peer the newest connection is the one that works. When it closes, the
+        previous connection is used again.
         """
         if self.connections:
             self.connections[-1].send(frames)
@@ -128,7 +128,7 @@ class Peer:
         """Raise `ProtocolError` if an empty server calls under the name of one that is connected.
 
         Otherwise a server that was given the wrong name would cut off the real one. A real
-        replacement is accepted once the connections of its predecessor have ended. A caller that
+        replacement is accepted once the connections of its predecessor have closed. A caller that
         already belongs to the cluster is always accepted, so that an empty server cannot lock it
         out.
         """

@@ -262,7 +262,7 @@ def removed() -> ServerRemoved:
 
 
 def differs() -> StateDiffers:
-    """Return the error for a request at a server whose state is not that of the majority."""
+    """Return the error for a request to a server that has diverged from the majority."""
     return StateDiffers(
         f"{Refusal.DIFFERS.value}: ask another server, and see this one's log. {CHOOSE_A_STATE}"
     )
@@ -305,7 +305,7 @@ def stalled() -> ProposalError:
 
 
 def interrupted() -> ProposalError:
-    """Return the error for a command that was in the log when this server ended its service."""
+    """Return the error for a command that was in the log when this server stopped serving."""
     return Indeterminate(
         "this server stopped, or was removed, during the request: ask another server"
     )

@@ -19,7 +19,7 @@ ACCEPTED_FILE: Final = "accepted"
 
 
 def accept(directory: Path) -> None:
-    """Accept the present state of the server with this directory. Raise `OSError`."""
+    """Accept the current state of the server with this directory. Raise `OSError`."""
     file = directory / ACCEPTED_FILE
     file.write_bytes((directory / APPLIED_FILE).read_bytes())
     file.chmod(0o644)  # the server must be able to read it, also after `sudo` with a strict umask

@@ -82,7 +82,7 @@ def pack_record(
 
 
 def unpack_record(data: bytes) -> AppliedRecord | None:
-    """Decode a record; return None if there is none, or if it is damaged."""
+    """Decode a record; return None if there is none, or if it is corrupt."""
     try:
         progress, described = _unsealed(data), json.loads(_unsealed(data[SECTOR:]))
         term, led_term, is_outvoted = _STOP.unpack_from(progress)

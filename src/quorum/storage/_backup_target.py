@@ -24,7 +24,7 @@ _REGISTRY_HEAD_BYTES_MAX: Final = 8192
 def choose_target(
     path: Path, cluster_id: ClusterId, index: Index, disk: Disk | None = None
 ) -> Path:
-    """Return `path`, or a name beside it if it has the backup of another cluster. This blocks."""
+    """Return `path`, or a sibling path if `path` holds another cluster's backup. This blocks."""
     if disk is None:
         check_replaceable(path)
     try:

@@ -44,7 +44,7 @@ class Source(Protocol):
         ...
 
     def read_at(self, size: int, offset: int) -> bytes:
-        """Return `size` bytes from this offset, or fewer where the file ends."""
+        """Return `size` bytes from this offset, or fewer if the file ends first."""
         ...
 
     def close(self) -> None:
@@ -168,7 +168,7 @@ class RealDisk:
         self.sync_directory(path.parent)
 
     def lock(self, path: Path) -> Lock:
-        """See `Disk.lock`. The system releases it when the process ends."""
+        """See `Disk.lock`. The system releases it when the process exits."""
         return system.lock_file(path)
 
     def names(self, directory: Path) -> list[str]:

@@ -148,7 +148,7 @@ def data_files(disk: Disk, directory: Path) -> list[str]:
 
 
 def unused_folder(disk: Disk, directory: Path, purpose: str) -> Path:
-    """Return the path for a new folder inside the directory, which may be a mount point."""
+    """Return the path for a new subdirectory of this directory, which may be a mount point."""
     names = disk.names(directory)
     return directory / next(name for n in count(1) if (name := f"{purpose}-{n}") not in names)
 
@@ -311,7 +311,7 @@ class JournalFiles:
         return SnapshotFile(source, found.start, found.size)
 
     def check(self) -> Recovered:
-        """Look for damage, also in the active snapshot, and return the state. Change nothing."""
+        """Check for corruption, including in the active snapshot, and return the state. Change nothing."""
         _, recovered = self._read()
         if recovered.mark.index > 0 and self.has_snapshot(recovered.mark):  # see `accepts_copy`
             self.open_snapshot(recovered.mark).close()

@@ -95,7 +95,7 @@ def recover(
 
     `directory` appears in the text of errors. Raise `WrongDirectory` if the journal belongs to
     another server, `UnsupportedFormat` if to another release, and `CorruptJournal` if it is
-    damaged. With `accepts_copy`, keep the intact part of a journal that was copied as it grew.
+    corrupt. With `accepts_copy`, keep the intact part of a journal that was copied as it grew.
     """
     recovery = Recovery(Replay())
     try:
@@ -112,7 +112,7 @@ def recover(
 
 
 def how_to_rescue_copy(directory: str, node: NodeId) -> str:
-    """Return the advice for damage that a copy of a running server can have."""
+    """Return advice for corruption that can result from copying a running server."""
     return (
         f"If this is a file-level copy of a running server, and the best one that is left, make "
         f"it a new cluster with `quorum recover {directory} --members {node} --yes`"
@@ -160,7 +160,7 @@ def corrupt(
     directory: str = "DIRECTORY",
     advice: str = "",
 ) -> CorruptJournal:
-    """Return the error for damage at this place; its text says what is lost and what to do."""
+    """Return the error for corruption at this position, saying what is lost and what to do."""
     lost = (
         "It is unknown how much is lost"
         if intact is None

@@ -117,7 +117,7 @@ def read_mark(source: Source) -> SnapshotMark:
 
 
 def check_snapshot(source: Source, mark: SnapshotMark | None = None) -> Found:
-    """Read a snapshot's file in chunks; ValueError if it is damaged or has another mark."""
+    """Read a snapshot file in chunks; ValueError if it is corrupt or has the wrong mark."""
     header = source.read_at(_HEADER.size, 0)
     if len(header) < _HEADER.size:
         raise ValueError("it is cut short")
@@ -152,7 +152,7 @@ class SnapshotFile:
     size: int
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return `size` bytes of the data from this offset, or fewer where the data ends."""
+        """Return `size` bytes of the data from this offset, or fewer if the data ends first."""
         return self.source.read_at(size, self.start + offset)
 
     def close(self) -> None:

@@ -46,7 +46,7 @@ class Job(Generic[T]):
                 self._token.run_sync_soon(self._wake)
 
     def ends_within(self, seconds: float) -> bool:
-        """Block until the call has ended, but not longer than this; return whether it has."""
+        """Block until the call finishes or the timeout expires; return whether it finished."""
         return self._running.acquire(timeout=seconds)
 
     async def result(self) -> T:
@@ -63,7 +63,7 @@ class Job(Generic[T]):
         return self.result_now()
 
     def result_now(self) -> T:
-        """Return the result of a call that has ended, or raise its error."""
+        """Return the result of a call that has finished, or raise its error."""
         assert self._ended, "the call has ended"
         if self._error is not None:
             raise self._error
@@ -98,7 +98,7 @@ class WorkerThread:
         return job
 
     def close(self) -> None:
-        """End the thread after the jobs that it has."""
+        """Stop the thread once its queued jobs are done."""
         if self._thread is not None:
             self._jobs.put(None)
             self._thread = None

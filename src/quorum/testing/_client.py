@@ -116,7 +116,7 @@ class Client(Generic[M]):
 
 
 async def work_once(client: Client[M], workload: Callable[[Client[M]], Awaitable[object]]) -> None:
-    """Run one repetition of a workload; that of a replicated object in the process of a server."""
+    """Run one workload iteration; for a replicated object, in a server's process."""
     cluster = client._cluster  # noqa: SLF001 - not a method, because it is not public
     if not cluster.has_replicas:
         await cluster.run.call(lambda: workload(client))

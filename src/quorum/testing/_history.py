@@ -83,7 +83,7 @@ class History:
         return result
 
     async def get(self, client: str, key: Hashable, call: Awaitable[T]) -> T:
-        """Await the call, which gets the present value."""
+        """Await the call, which gets the current value."""
         invoked, invoked_at = next(self._order), trio.current_time()
         value = await call
         access = Access(client, key, value, False, invoked, invoked_at)

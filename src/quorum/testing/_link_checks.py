@@ -230,7 +230,7 @@ async def carries_the_largest_message(make: LinkFactory, config: Config = DEFAUL
 
 
 async def reports_no_parts_of_small_messages(make: LinkFactory, config: Config = DEFAULTS) -> None:
-    """Otherwise ordinary traffic keeps a follower waiting for the answer to a lost request."""
+    """Otherwise ordinary traffic keeps a follower waiting for the response to a lost request."""
     async with running(make, config, "ann", "bob") as (ann, bob):
         await insist(ann, bob, Send("bob", append_entries(min(900, largest_payload(config)))))
         await insist(bob, ann, Send("ann", TimeoutNow(1)))
@@ -264,7 +264,7 @@ async def never_blocks_nor_raises(make: LinkFactory, config: Config = DEFAULTS) 
 
 
 async def reaches_a_server_that_comes_back(make: LinkFactory, config: Config = DEFAULTS) -> None:
-    """A link ends when it is cancelled, and peers reach its successor of the same name."""
+    """A link stops when it is cancelled, and peers reach its successor of the same name."""
     async with running(make, config, "ann") as (ann,):
         for life in (1, 2):
             async with running(make, config, "bob") as (bob,):
@@ -291,7 +291,7 @@ async def drops_messages_of_a_former_cluster(make: LinkFactory, config: Config =
 
 
 async def delivers_snapshots_whole(make: LinkFactory, config: Config = DEFAULTS) -> None:
-    """When `send_snapshot` returns, the receiver has the whole snapshot, also a large one."""
+    """When `send_snapshot` returns, the receiver has the whole snapshot, even a large one."""
     async with running(make, config, "ann", "bob") as (ann, bob):
         for size in (0, 5, min(3_000_000, 100 * largest_payload(config))):
             message, data = InstallSnapshot(3, size, MARK), bytes(range(250)) * (size // 250 + 1)

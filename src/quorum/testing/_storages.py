@@ -77,7 +77,7 @@ async def content(storage: Storage, mark: SnapshotMark) -> bytes:
 
 
 async def readable(storage: Storage, *marks: SnapshotMark) -> list[SnapshotMark]:
-    """Return those of these snapshots that the storage has."""
+    """Return the subset of these snapshots that the storage contains."""
     found = []
     for mark in marks:
         with suppress(StorageError):
@@ -215,7 +215,7 @@ async def trims(make: StorageFactory) -> None:
 
 
 async def keeps_the_older_snapshot_active(make: StorageFactory) -> None:
-    """A snapshot that was only saved does not become active, also not by a restart."""
+    """A snapshot that was only saved does not become active, even after a restart."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1, 1))])

@@ -181,7 +181,7 @@ class ContextTask(Generic[T]):
         return value
 
     async def exit(self) -> None:
-        """Exit the context manager, and raise its error if it had one, also if it ended before."""
+        """Exit the context manager and raise its error, if any, even if it exited earlier."""
         self._leave.set()
         await self._left.wait()
         if self.problem is not None:

@@ -174,7 +174,7 @@ def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) 
 
 
 class AsyncioContext(AbstractAsyncContextManager[T]):
-    """Enters a context manager of trio from asyncio. If it ends early, the block is cancelled.
+    """Enters a context manager of trio from asyncio. If it exits early, the block is cancelled.
 
     If its value is a lease, such as a lock, the asyncio loop has a timer for it too. So the block
     ends on time even if the trio thread is busy.
@@ -289,7 +289,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         return opened.result()
 
     async def close(self) -> None:
-        """End what `open` began, and raise its error if it failed. Further calls have no effect."""
+        """Stop what `open` started, and raise its error if it failed. Further calls have no effect."""
         if self._holder is None:
             raise RuntimeError("`close` belongs to `open`: leave the `async with` block instead")
         # It was cancelled with its loop, as at the end of `asyncio.run`.

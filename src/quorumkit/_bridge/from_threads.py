@@ -83,7 +83,7 @@ def seconds_left() -> float:
 
 
 def timed_out(*, writes: bool) -> TimeoutError:
-    """Return the error for a call that `fail_after` has ended."""
+    """Return the error for a call that timed out under `fail_after`."""
     outcome = IN_DOUBT if writes else NOT_WRITTEN
     return TimeoutError(with_outcome("there was no answer in time", outcome))
 

@@ -47,7 +47,7 @@ class Cancellable(Protocol):
     """A cancel scope of trio, or a call without a task."""
 
     def cancel(self) -> None:
-        """End it, because its caller has given up."""
+        """Cancel the call, because its caller has given up."""
 
 
 class Ended(InterruptedRequest):
@@ -65,7 +65,7 @@ def not_started() -> Ended:
 
 
 def interrupted(*, writes: bool) -> Ended:
-    """Return the error of a call that was running when its context manager ended."""
+    """Return the error of a call that was running when its context manager exited."""
     return Ended("its context manager ended during the call", in_doubt=writes)
 
 

@@ -25,7 +25,7 @@ async def dial(dialler: Dialler, handshake: Callable[[socket.socket, Address], A
             its transport if it fails or is cancelled. A result that comes too late is closed.
 
     Raises:
-        DialError: each address was tried once, and none has answered.
+        DialError: each address was tried once, and none responded.
 
     """
     loop, changed = asyncio.get_running_loop(), asyncio.Event()

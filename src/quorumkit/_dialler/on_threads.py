@@ -27,13 +27,13 @@ def dial(
 
     Args:
         dialler: the servers, and what is known about them.
-        handshake: gets a new socket, whose timeout is that of an attempt, and the server as the
-            dialler was given it. Several may run at once, each in a thread. It closes the socket
+        handshake: receives a new socket, set to the per-attempt timeout, and the server as it was
+            passed to the dialler. Several may run at once, each in a thread. It closes the socket
             if it fails after wrapping it in TLS. A result that comes too late is closed.
         timeout: seconds after which the caller gives up.
 
     Raises:
-        DialError: each address was tried once and none has answered, or the time is over.
+        DialError: each address was tried once and none responded, or the timeout expired.
 
     """
     changed, give_up_at = threading.Event(), time.monotonic() + timeout
@@ -65,7 +65,7 @@ def dial(
 
 
 def start_lookup(lookup: Lookup) -> None:
-    """Answer a lookup in a thread that does not keep the program from ending."""
+    """Run a lookup in a thread that does not prevent the program from exiting."""
 
     def look_up() -> list[str]:
         found = socket.getaddrinfo(*lookup.server, type=socket.SOCK_STREAM)

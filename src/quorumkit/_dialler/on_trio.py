@@ -39,7 +39,7 @@ async def dial(
         open_stream: replaces TCP and its lookups. Without it, each stream is a `SocketStream`.
 
     Raises:
-        DialError: each address was tried once, and none has answered.
+        DialError: each address was tried once, and none responded.
 
     """
     wakeup = Wakeup()

@@ -6,8 +6,8 @@ because a frozen process, or a load balancer without a backend, still accepts co
 tries each address once, and ends with the first attempt that succeeds.
 
 A lookup does not count against an attempt's timeout, and continues after its race has finished. The
-last good answer is cached, so a slow name server delays only the first connection to a server, and
-later connections work even while the name server is down.
+last good response is cached, so a slow name server delays only the first connection to a server,
+and later connections work even while the name server is down.
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ class Dialler:
 
     @property
     def problems(self) -> str:
-        """The failures since the last connection, as text; also while a race is under way."""
+        """The failures since the last connection, as text; available even during a race."""
         servers = sorted(self._servers, key=lambda server: server.address)
         return "; ".join(text for server in servers for text in server.describe())
 
@@ -199,7 +199,7 @@ class Dialler:
         self._pauses = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
 
     def race(self, now: float, wake: Callable[[], object]) -> Race:
-        """Begin a race. `wake` is called when a lookup ends, in the thread that ends it."""
+        """Begin a race. `wake` is called when a lookup completes, in the thread that completes it."""
         return Race(self, list(self._servers), now, wake)
 
     def note_success(self, attempt: Attempt) -> None:
@@ -215,7 +215,7 @@ class Race:
     """One try at each address of each server, until the driver has a connection.
 
     The driver starts `lookups`. It then calls `advance` at once, at `deadline`, and whenever an
-    attempt or a lookup has ended. At the end it cancels the attempts, but not the lookups.
+    attempt or a lookup has finished. At the end it cancels the attempts, but not the lookups.
     """
 
     def __init__(

@@ -14,8 +14,8 @@ HANDSHAKES_MAX = 256
 class Handshakes:
     """The unfinished handshakes at one port.
 
-    If a full port refused the newcomer, a stranger could close it just by keeping connections open.
-    So the oldest handshake of the host that has the most makes room.
+    If a full port refused new connections, an unauthenticated peer could block it just by keeping
+    connections open. So the oldest handshake of the host that has the most makes room.
     """
 
     def __init__(self, count_max: int | None = None) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Final, NoReturn
 
 
 class NoTags(dict[int, Any]):
-    """A table of decoders that refuses all tags, including those that cbor2 learns later."""
+    """A table of decoders that rejects all tags, including those that cbor2 learns later."""
 
     def __missing__(self, tag: int) -> NoReturn:
         raise ValueError(f"CBOR tags are not used here, and this is tag {tag}")

@@ -40,14 +40,14 @@ class Target(Protocol):
         ...
 
     def heal(self) -> None:
-        """End all partitions and losses."""
+        """Heal all partitions and stop dropping messages."""
         ...
 
 
 async def disturb(
     run: Run, target: Target, names: Sequence[str], *, seconds: float, interval: float
 ) -> None:
-    """Inject a fault about every `interval`, for so many seconds; then repair all of them."""
+    """Inject a fault about every `interval`, for this many seconds; then repair all of them."""
     faults = _Faults(run, target, names, interval)
     async with trio.open_nursery() as outages:
         until = trio.current_time() + seconds

@@ -88,7 +88,7 @@ class Run:
         self.scope.cancel()
 
     async def repeat(self, work: Callable[[], Awaitable[object]], *, pause: float) -> None:
-        """Repeat a workload until `finish`, with pauses of about so many seconds."""
+        """Repeat a workload until `finish`, with pauses of about this many seconds."""
         self._repeating += 1
         try:
             while not self._is_ending:
@@ -142,7 +142,7 @@ class Run:
         await self._cancel_all()
 
     async def finish(self, *, patience: float) -> None:
-        """Start no more workloads, and cancel those that have not ended after so many seconds."""
+        """Start no more workloads, and cancel those that have not finished after this many seconds."""
         self._is_ending, repeating = True, self._repeating
         with trio.move_on_after(patience):
             while self._working:  # noqa: ASYNC110 - in virtual time

@@ -38,7 +38,7 @@ async def background_tasks() -> AsyncIterator[trio.Nursery]:
 
 @asynccontextmanager
 async def shielded_tasks() -> AsyncIterator[trio.Nursery]:
-    """Like `background_tasks`, but the tasks outlive a cancellation until the block has ended.
+    """Like `background_tasks`, but the tasks outlive a cancellation until the block exits.
 
     So the block can use them to clean up.
     """

@@ -1,4 +1,4 @@
-"""The format and sources of the shared secret that authenticates a cluster's peers.
+"""The format and sources of the cluster secret, which authenticates peers.
 
 During rotation, the value contains several secrets, one per line. A process authenticates with the
 first and accepts any of them. `quorumkit._tls.secret_keys` derives the keys.

@@ -46,7 +46,7 @@ def on_message(state: State) -> None:
 def on_late_step(state: State, pause: float) -> None:
     """Note that this process, or its machine, did not run for longer than a protocol period.
 
-    A probe that waits for its helpers asks again, because their answers may have been lost. Each
+    A probe that waits for its helpers asks again, because their responses may have been lost. Each
     suspicion timeout restarts.
 
     Both happen only once, so a member that pauses again and again still detects crashes. Later

@@ -99,7 +99,7 @@ def on_seed_resolved(
 
 
 def on_join_timer(state: State, tag: int) -> None:
-    """Complete a join that has had an answer; else try more addresses."""
+    """Complete a join if a seed has responded; otherwise try more addresses."""
     join = state.pending_joins[tag]
     if any(seed.has_answered for seed in join.seeds.values()):
         _complete(state, tag, join)

@@ -4,7 +4,7 @@ In the paper, Alive overrides updates with a smaller incarnation, Suspect overri
 same or a smaller one, and Confirm ("dead") overrides both. We add two rules. A dead member may
 return with a larger incarnation; in the paper it needs a new identity. And a leave message
 overrides a death with the same incarnation, so that a member that left is not reported as failed.
-The table, where i is the incarnation of the update and j that of the record:
+The table, where i is the update's incarnation and j the record's:
 
     update  | record   Alive j    Suspect j    Dead j    Left j
     Alive i           i > j      i > j        i > j     i > j

@@ -228,7 +228,7 @@ class Alive:
 
 @frozen
 class Suspect:
-    """`accuser` received no answer from `name`."""
+    """`accuser` received no response from `name`."""
 
     name: Name
     incarnation: Incarnation

@@ -10,7 +10,7 @@
 
 Targets are taken from a shuffled list, not chosen at random each time. This bounds the time until a
 failure is detected (§4.3). A target that has not answered at the end of the period is suspected. An
-answer over a stream also counts, as in memberlist, so blocking UDP alone does not get a member
+response over a stream also counts, as in memberlist, so blocking UDP alone does not get a member
 declared dead. A member with poor local health lengthens its probe interval and its probe timeout.
 """
 
@@ -142,7 +142,7 @@ def on_ping_request(state: State, source: Address, request: PingRequest) -> None
 
 
 def on_ack(state: State, ack: Ack) -> None:
-    """End the probe that an ack belongs to, or relay it."""
+    """Complete the probe that an ack belongs to, or relay it."""
     state.awareness.note_alive(ack.source)
     self_check.disprove(state, Fault.DATAGRAMS)
     probe = state.probe
@@ -179,7 +179,7 @@ def on_stream_ping(state: State, call: int) -> None:
 
 
 def on_stream_ack(state: State, ticket: int, reply: Reply) -> None:
-    """End the probe if its target answered over a stream before the period ended.
+    """Complete the probe if its target answered over a stream before the period ended.
 
     It does not change the local health: this member is fast enough, but datagrams are lost.
     """

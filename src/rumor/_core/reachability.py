@@ -3,8 +3,8 @@
 If A reaches B, and B reaches C, but A does not reach C, the indirect probes of SWIM (§3.1) keep all
 three in the cluster. That is correct, but it hides a broken link. This module counts the
 consecutive probes that a member answered only through a helper or over a stream. It notifies the
-user after several of them, and again after the next direct answer. A suspect, in contrast, has not
-answered at all.
+user after several of them, and again after the next direct response. A suspect, in contrast, has
+not answered at all.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ def on_deltas(state: State, deltas: tuple[RecordDelta, ...]) -> None:
 
 
 def on_member(state: State, held: Peer | None, peer: Peer) -> None:
-    """Drop the records of a process that has ended; request those of a member that returns."""
+    """Drop an exited process's records; request the records of a member that returns."""
     records, name = state.records, peer.name
     copy = records.sets.get(name)
     if copy is not None and (peer.health not in LIVE or peer.run_id != copy.run_id):

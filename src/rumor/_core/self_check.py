@@ -58,7 +58,7 @@ def on_report(state: State, source: Address, report: StreamFailed) -> None:
 
 
 def on_exchange_completed(state: State, fault: Fault) -> None:
-    """Disprove a fault of streams, unless it was reported and has had a sign lately."""
+    """Clear a stream fault, unless it was reported and there is recent evidence of it."""
     calm = CALM_INTERVALS * state.config.exchange_interval * exchange_scale(state.members.size)
     if fault not in state.faults or state.now > state.faults[fault] + calm:
         disprove(state, fault)
@@ -87,7 +87,7 @@ def disprove(state: State, fault: Fault) -> None:
 
 
 def forget_if_alone(state: State) -> None:
-    """Forget all signs if no other member lives: the fault may have been that of the last one."""
+    """Discard all evidence if no other member is alive: the last one may have been at fault."""
     if not state.members.others:
         for fault in list(state.signs):
             disprove(state, fault)

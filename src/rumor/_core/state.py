@@ -53,7 +53,7 @@ Contact: TypeAlias = tuple[Address, Name | None]
 class Due(IntEnum):
     """The kinds of timers. A timer's key is a pair of its kind and a name or a number.
 
-    The kinds are numbers because they are hashed often, and texts are slower to hash.
+    The kinds are numbers because they are hashed often, and strings are slower to hash.
     """
 
     PROBE = auto()  # the protocol period ends
@@ -388,7 +388,7 @@ class State:
             self.send(peer.address, Gossip(), recipient=peer.name)
 
     def gossip_round(self) -> None:
-        """Gossip with some random members, and with one that died lately, so that it can refute."""
+        """Gossip with random members, and with a recently dead one so that it can refute."""
         self.gossip()
         dead = self.members.died_since(self.now - self.config.tuning.gossip_to_dead)
         if dead:

@@ -69,7 +69,7 @@ def on_event(state: State, event: UserEvent) -> None:
 
 
 def is_overloaded(state: State) -> bool:
-    """Return true if so many events wait to be sent that the user has to wait, too."""
+    """Return true if the queue of unsent events is long enough to require backpressure."""
     waiting_max = max(1, state.config.events_max // 2)
     return state.members.others > 0 and state.backlog.count(Priority.EVENT) >= waiting_max
 
@@ -100,7 +100,7 @@ def before_exchange(state: State, counts: tuple[EventCount, ...]) -> None:
     """Add the series of another member, so that their events are accepted.
 
     A process that sent events before it knew the cluster's clock gave its series an early one.
-    Full ledgers would drop that series at once, so it gets the present clock.
+    Full ledgers would drop that series at once, so it gets the current clock.
     """
     mine = state.me, state.series
     if len(state.ledger) < SERIES_MAX <= len(counts) and state.ledger.get(mine) is not None:

@@ -55,7 +55,7 @@ class DatagramTransport:
         """Return the datagrams that have arrived, at most `count_max`.
 
         Unless `drain` is true, stop after the first datagram if it has no gossip items:
-        at rest no second one waits, and looking for it costs a system call.
+        an idle agent has no second datagram waiting, and checking costs a system call.
         """
         received: list[Received] = []
         for _ in range(count_max):

@@ -93,7 +93,7 @@ class SeedList:
             log_event(log, logging.WARNING, "seed_not_resolved", text, seed=seed, error=problem)
 
     def explain(self, me: Peer, checksums: Sequence[int], streams: StreamTransport) -> None:
-        """Report a join without an answer: log that the agent found only itself, or raise."""
+        """Report a join that no seed answered: log that the agent found only itself, or raise."""
         own = (me.address, *streams.own_addresses)
         if not self._lead_only_to(own, checksums):
             failures = self._failures(checksums, streams.failure, own)

@@ -65,7 +65,7 @@ class SnapshotWriter:
                 await trio.to_thread.run_sync(self._append, records)
 
     def finish(self) -> None:
-        """Write all changes without a thread, when the agent has ended.
+        """Write all changes without a thread, once the agent has stopped.
 
         This looks at all members, because a write that was cancelled has forgotten its changes.
         """

@@ -159,6 +159,6 @@ class Publisher:
                 subscription.put_nowait(event)
 
     def close(self) -> None:
-        """End all subscriptions."""
+        """Close all subscriptions."""
         for subscription in self._subscriptions:
             subscription.close()

@@ -73,7 +73,7 @@ def simulate(
             `KeysIncomplete`, `NotFailed`, `Overloaded` or `trio.TooSlowError`, even from a nursery,
             a new application takes its place.
         outcome: receives the applications of the running members by name; raises or returns False
-            unless they have converged. It is called repeatedly after the faults have ended, and
+            unless they have converged. It is called repeatedly after the faults are healed, and
             must pass for several periods in a row.
         seeds: the random seeds, one per run. The `SIMULATE_SEED` environment variable overrides
             them.

@@ -1,4 +1,4 @@
-"""The data that the web page, `catalog top` and `catalog history` share, in its JSON form."""
+"""The data that the web UI, `catalog top` and `catalog history` share, in its JSON form."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ async def load_overview(
 ) -> dict[str, Any]:
     """Return the fields of `OverviewReport`, and `servers` with role, term and replication lag.
 
-    Each node also has `endpoint`: its address with the port, if that is known. The arguments are
-    those of `Overviews.overview`.
+    Each node also has `endpoint`: its address with the port, if that is known. See
+    `Overviews.overview` for the arguments.
     """
     try:
         report = await catalog.call(Overviews.overview, last_version, wait)

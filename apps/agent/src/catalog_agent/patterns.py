@@ -53,7 +53,7 @@ class Pattern:
 
 
 def check_pattern(self: object, attribute: Attribute[Any], value: str) -> None:
-    """Refuse a field that is not a valid pattern."""
+    """Reject a field that is not a valid pattern."""
     check_text(self, attribute, value)
     if value:
         Pattern(value)

@@ -80,7 +80,7 @@ def describe(data: bytes) -> dict[str, Any]:
 
 
 def unpack(data: bytes) -> bytes:
-    """Return the backup file in a snapshot; raise `ProtocolError` unless that is an intact one."""
+    """Extract the backup file from a snapshot; raise `ProtocolError` if it is invalid."""
     if data.startswith(GZIP_MARK):
         data = _from_archive(_decompressed(data))
     _checked(data)
@@ -93,7 +93,7 @@ async def restore(catalog: BaseCatalog, data: bytes) -> int:
     Nothing changes before the last part has arrived: an interrupted restoration has no effect.
 
     Raises:
-        ProtocolError: the file is not a snapshot, or damaged; nothing was sent.
+        ProtocolError: the file is not a snapshot, or corrupt; nothing was sent.
         Refused: the servers could not read it; nothing was restored.
         Indeterminate: the servers have not said whether they have restored it.
 

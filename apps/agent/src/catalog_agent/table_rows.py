@@ -49,7 +49,7 @@ def _checksum(rows: Mapping[str, bytes]) -> int:
 
 
 def for_json(value: Any) -> Any:
-    """Convert the types of CBOR that JSON lacks: bytes become Base64, and the others texts."""
+    """Convert CBOR types that JSON lacks: bytes to Base64, and the rest to strings."""
     match value:
         case float() if not isfinite(value):
             return str(value)

@@ -100,8 +100,9 @@ class AgentAccess:
     ) -> None:
         """Run the work with a client until cancelled; start it again after each error.
 
-        It is also started again when the token file changes. The work with the old token then goes
-        on for `overlap` seconds. All runs share one connection, which stays with its first cluster.
+        It is also started again when the token file changes. The work with the old token then
+        continues for `overlap` seconds. All runs share one connection, which stays with its first
+        cluster.
         """
 
         async def run(client: catalog.Catalog, scope: trio.CancelScope) -> None:
@@ -169,7 +170,7 @@ class EventLoop:
         self._loop = trio.lowlevel.current_trio_token() if is_trio else asyncio.get_running_loop()
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Call a function in the loop, unless that has ended."""
+        """Call a function in the loop, unless the loop has stopped."""
         with suppress(RuntimeError):
             if isinstance(self._loop, trio.lowlevel.TrioToken):
                 self._loop.run_sync_soon(function)
@@ -177,7 +178,7 @@ class EventLoop:
                 self._loop.call_soon_threadsafe(function)
 
     def start_soon(self, function: Callable[[], Coroutine[None, None, None]]) -> None:
-        """Start a task in the loop, unless that has ended. It must raise no exception."""
+        """Start a task in the loop, unless the loop has stopped. It must raise no exception."""
 
         def start() -> None:
             if isinstance(self._loop, trio.lowlevel.TrioToken):
@@ -216,11 +217,11 @@ class Background:
         self._token = started.result()
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Call a function in that thread, unless it has ended. A signal handler may use this."""
+        """Call a function in the thread, unless the thread has exited. A signal handler may use this."""
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(function)
 
     def stop(self) -> None:
-        """Cancel the task, and wait until it has ended."""
+        """Cancel the task and wait for it to finish."""
         self.call_soon(self._scope.cancel)
         self._thread.join(STOP_SECONDS)

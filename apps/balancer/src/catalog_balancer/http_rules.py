@@ -21,7 +21,7 @@ UNAVAILABLE: Final = frozenset({502, 503, 504})
 
 
 class Exchange(Pick):
-    """One HTTP request with its attempts. The last attempt lasts until its body has ended."""
+    """One HTTP request with its attempts. The last attempt lasts until its body is complete."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Exchange(Pick):
         return self.is_repeatable and has_attempt and self._usable == 1
 
     def retry_error(self, error: Exception, *, sent: bool, may_be_upload: bool = False) -> bool:
-        """Record that the instance gave no answer; return whether to try another one.
+        """Record that the instance gave no response; return whether to try another one.
 
         `may_be_upload` is true if the library raises the same error when the caller's own stream
         fails. With such a body it counts like status 500, which never ejects an instance at once.
@@ -65,7 +65,7 @@ class Exchange(Pick):
         return self.retry(failure, safe=self.is_repeatable or not sent)
 
     def retry_status(self, status: int) -> bool:
-        """Return whether to try another instance. If not, call `end` when the body has ended."""
+        """Return whether to try another instance. If not, call `end` when the body is complete."""
         if status in UNAVAILABLE and self.is_repeatable:
             return self.retry(f"status {status}", safe=True)
         self._status = status

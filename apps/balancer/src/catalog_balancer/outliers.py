@@ -7,8 +7,8 @@ small samples.
 
 * An instance that does not respond is ejected immediately, as in Finagle's "fail fast", unless the
   others fail so often that this is no surprise.
-* An instance that answers with errors is ejected if its error rate is significantly higher than
-  that of the others. Such ejections never take more than half of the instances that answer.
+* An instance that responds with errors is ejected if its error rate is significantly higher than
+  the others'. Such ejections never remove more than half of the responding instances.
 * When its ejection expires, an instance gets one request, the probe, as in Finagle. A success ends
   the ejection, and a failure doubles it. So does another ejection soon afterwards.
 """
@@ -150,7 +150,7 @@ class OutlierDetector:
         self._restore_useless()
 
     def fails_alone(self, one: Health, now: float) -> bool:
-        """Return whether no other instance has answered with an error since the last success.
+        """Return whether no other instance has responded with an error since the last success.
 
         Old errors do not count, because an instance without requests cannot show its recovery.
         """

@@ -37,7 +37,7 @@ class UserFollow:
         self.note_loop()
 
     def note_loop(self) -> None:
-        """Use the caller's asyncio loop, if it has one and the earlier one has ended."""
+        """Use the caller's asyncio loop, if it has one and the previous loop has stopped."""
         if self._running is None or self._running.is_closed():
             with suppress(RuntimeError):
                 self._loop, self._running = UserLoop(), asyncio.get_running_loop()

@@ -59,7 +59,7 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
         self._ttl = ttl
 
     def set_retry_timeout(self, retry_timeout: int) -> None:
-        """Let requests fail after so many seconds."""
+        """Set the request timeout, in seconds."""
         self._retry_timeout = retry_timeout
 
     # Reading.
@@ -113,7 +113,7 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
         )
 
     def watch(self, leader_version: int | None, timeout: float) -> bool:
-        """Sleep until the next cycle is due; return True if a change has ended the sleep."""
+        """Sleep until the next cycle is due; return True if woken early by a change."""
         woken = bool(super().watch(leader_version, timeout))
         self.event.clear()
         return woken
@@ -187,7 +187,7 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
     # Other keys.
 
     def touch_member(self, data: dict[str, Any]) -> bool:
-        """Publish this node's state for one TTL. Patroni ends each cycle with this."""
+        """Publish this node's state for one TTL. Patroni calls this at the end of each cycle."""
         self._was_primary |= data.get("role") in ("primary", "demoted")
         value = json.dumps(data, separators=(",", ":"))
         stored = self._write(Leases.put, self.member_path, value, self._ttl, seconds=STATUS_SECONDS)

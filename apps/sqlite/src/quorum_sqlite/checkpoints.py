@@ -97,9 +97,9 @@ class Checkpoints:
     """The checkpoints in one directory.
 
     Args:
-        directory: that of the machine.
-        lock: that of the machine. It must not be held in a call of this object.
-        end_views: is called under that lock, and ends the views that nobody needs any more.
+        directory: the state machine's directory.
+        lock: the state machine's lock. It must not be held in a call of this object.
+        end_views: called with the lock held, to close views that are no longer needed.
 
     """
 

@@ -181,7 +181,7 @@ class Frames:
     """A file of frames that only grows, with its index. A version is known by its *position* there.
 
     Args:
-        directory: the folder of the file.
+        directory: the directory that contains the file.
         adopted: pages that will probably be added, and are never changed again. Their file is used.
 
     """
@@ -264,7 +264,7 @@ class Frames:
         self._saved_pieces.append((first, len(piece), crc32(piece)))
 
     def load(self, saved: Saved) -> None:
-        """Continue a saved file. Raise `ValueError` if it is missing, or its index is damaged."""
+        """Continue a saved file. Raise `ValueError` if it is missing, or its index is corrupt."""
         name, self._saved_pieces = saved
         problem = f"{self.file.directory / name} is missing or damaged"
         try:

@@ -279,7 +279,7 @@ class PageMachine(StateMachine, OnDisk):
         self.checkpoints.copy_in_background()
 
     def close(self) -> None:
-        """See `OnDisk.close`. The database file is closed when its last view ends."""
+        """See `OnDisk.close`. The database file is closed when its last view is released."""
         self.stop_sharing()
         if self._is_open:
             self.redo_log.close()
@@ -304,7 +304,7 @@ class PageMachine(StateMachine, OnDisk):
         self.restore_chunks(iter([snapshot]))()
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """See `StateMachine.restore_chunks`. Open transactions go on with the old file."""
+        """See `StateMachine.restore_chunks`. Open transactions continue with the old file."""
         state, staged = read_snapshot(chunks, self.directory / "incoming")
 
         def install() -> None:

@@ -1,7 +1,7 @@
 """The name under which an application opens the database. `names.h` is the extension's side.
 
 The file of that name is a *marker*: a short text file that plain SQLite refuses to open. The server
-puts a *pointer* beside it, with two lines: the full name, and the server's directory. A copy of
+puts a *pointer* next to it, with two lines: the full name, and the server's directory. A copy of
 either file therefore leads nowhere, and the name stays replicated if the marker is overwritten or
 deleted. A new disk has neither file, and there only the application's own `declare` protects the
 name.
@@ -40,7 +40,7 @@ def declare(database: str | Path) -> str:
 
     Raises:
         FileExistsError: a file with other content has this name. It is left untouched.
-        PermissionError: this user may not read the file, or the `-quorum` file beside it.
+        PermissionError: this user may not read the file, or the `-quorum` file next to it.
         OSError: the file cannot be created.
 
     """

@@ -24,7 +24,7 @@ STEP_PAGES: Final = 1024
 
 
 def import_file(file: Path, database: Path, *, replace: bool) -> None:
-    """Make the content of a file that of the cluster, in one transaction."""
+    """Replace the cluster's database with the contents of a file, in one transaction."""
     with closing(_open_file(file)) as source, _open_cluster(database, TIMEOUT) as cluster:
         note_progress(f"checking {file}")
         _check_structure(source, file)
@@ -41,7 +41,7 @@ def import_file(file: Path, database: Path, *, replace: bool) -> None:
 
 
 def export_file(database: Path, file: Path) -> bool:
-    """Save the database as it is at one moment. Writers go on meanwhile.
+    """Save the database as it is at one moment. Writers are not blocked.
 
     Return False if no majority has confirmed that this server's copy is current.
     """

@@ -50,7 +50,7 @@ def differences(old: bytes, new: bytes) -> Patches:
 
 
 def patched(old: bytes, patches: Patches) -> bytes:
-    """Return a page with these changes. A damaged page stays so, unless it is replaced whole."""
+    """Return a page with these changes. A corrupt page stays corrupt unless fully replaced."""
     if patches and len(patches[0][1]) == PAGE:
         return patches[0][1]
     if old == DAMAGED:
@@ -106,7 +106,7 @@ class PageFile:
     """The database file, and the frames that it lacks. Use it under the lock of the machine.
 
     A second file has a checksum for each page. Without it, the next transaction that changes a
-    damaged page would copy the damage to all servers.
+    corrupt page would spread the corruption to all servers.
     """
 
     def __init__(self, path: Path, closed: tuple[Frames, ...] = ()) -> None:
@@ -124,7 +124,7 @@ class PageFile:
         return descriptor
 
     def read(self, number: int) -> bytes:
-        """Return the present content of a page, or `DAMAGED`."""
+        """Return the current content of a page, or `DAMAGED`."""
         found = self.changes.find(number)
         page = found[0].read(found[1]) if found else self.read_stored(range(number, number + 1))[0]
         (self.damaged.add if page == DAMAGED else self.damaged.discard)(number)
@@ -151,7 +151,7 @@ class PageFile:
             self.read(number)  # the commit may have replaced it
 
     def repair(self, number: int, page: bytes) -> None:
-        """Put the right content in the place of a damaged page. Views see it, too."""
+        """Overwrite a corrupt page with the correct contents. Views see it, too."""
         if self.read(number) != DAMAGED:
             return
         if found := self.changes.find(number):
@@ -273,7 +273,7 @@ class View:
         file.views.add(self)
 
     def later(self, length: int, state_id: bytes, count: int) -> View:
-        """Return the view of a later state, which has so many of the same recent frames."""
+        """Return the view of a later state, given its number of recent frames."""
         view = View(self._file, state_id, count)
         view.kept, view._changes = self.kept, self._changes._replace(length=length)
         return view

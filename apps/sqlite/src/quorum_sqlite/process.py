@@ -39,7 +39,7 @@ PARENT_POLL_SECONDS: Final = 0.25
 
 
 def main(parent_pid: int) -> None:
-    """Run the server until the parent stops it, or has ended."""
+    """Run the server until the parent stops it or exits."""
     # A terminal and systemd signal both processes, but the parent needs its server to the end.
     for number in (*STOP_SIGNALS, *RELOAD_SIGNALS):
         signal.signal(number, signal.SIG_IGN)

@@ -147,7 +147,7 @@ class Room:
         return evolve(statistics, stalled=True) if self._machine.is_waiting else statistics
 
     def check(self, size: int) -> None:
-        """Raise `NoRoom` unless this server and a majority can store a commit of so many bytes."""
+        """Raise `NoRoom` unless this server and a majority can store a commit of this size."""
         # It goes into frames and into the database file, and passes through the two logs.
         needed, voters = 2 * size + min(2 * size, LOG_BYTES_MAX), self._voters
         written = max(0, size - MEMORY_PAGES_MAX * PAGE)  # this server has these frames already

@@ -1,4 +1,4 @@
-"""Keeps a `Schedules` beside the pages, so that jobs and locks need no second cluster.
+"""Keeps a `Schedules` alongside the pages, so that jobs and locks need no second cluster.
 
 Clients of `quorum.connect` call it like any replicated object. It shares the log with the pages,
 and is saved in the header of their checkpoints and snapshots.

@@ -73,7 +73,7 @@ class LeaseClock(trio.abc.Clock):
 
 @asynccontextmanager
 async def open_database(settings: Settings, database: Path | None) -> AsyncIterator[quorum.Server]:
-    """Run a server, and answer the SQLite connections of this machine. End the process after it."""
+    """Run a server, and answer the SQLite connections of this machine. Exit the process afterwards."""
     assert isinstance(trio.lowlevel.current_clock(), LeaseClock), "leases need this clock"
     check_directory(settings.directory)
     settings.check_protection()
@@ -135,7 +135,7 @@ async def _finish_transactions(machine: PagesAndSchedules, transactions: OpenTra
 
 
 def check_directory(directory: Path) -> None:
-    """Refuse a directory with which the user's data would seem to be gone, and change nothing."""
+    """Reject a directory that would make the user's data appear lost; change nothing."""
     if directory.is_file():
         raise quorum.ConfigError(
             f"{directory} is a file, but the server needs a directory. SQLite creates such a file "

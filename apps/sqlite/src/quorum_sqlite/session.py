@@ -89,8 +89,8 @@ class Session:
         writer: the writer of this server.
         read_barrier: returns an event that is set once this server has all earlier commits.
         complete: is set once this server has all that was ever committed on this machine.
-        transactions: those of this server.
-        room: refuses the commits for which the disks are too full.
+        transactions: this server's transactions.
+        room: rejects the commits for which the disks are too full.
 
     """
 
@@ -123,7 +123,7 @@ class Session:
         self._last_read = range(0)
 
     def run(self) -> None:
-        """Answer requests until the connection ends."""
+        """Answer requests until the connection closes."""
         with self._stream, self._stream.makefile("rb") as requests, suppress(_Disconnected):
             try:
                 while True:

@@ -8,7 +8,7 @@ never reads it.
 
 The server *seals* the file when it closes the recent frames, for a large commit or a checkpoint.
 The first request after that checkpoint creates a new one. A transaction that encounters a seal or
-any damage, or begins to write, continues through the server, on the same state. Until then it
+corruption, or begins to write, continues through the server, on the same state. Until then it
 *pins* the file with a shared `flock`. That only tells the server to keep the old pages, so readers
 never block writers.
 """
@@ -133,7 +133,7 @@ class SharedPages:
                 _set_times(present.index, int(self._lease_end * 1e9), int(self._stale_end * 1e9))
 
     def share(self, file: PageFile, state_id: bytes, count: int) -> tuple[int, int]:
-        """Return the ID of a shared file with the present state, and its last frame; or zeros."""
+        """Return the ID of a shared file with the current state, and its last frame; or zeros."""
         self.drop_unpinned()
         fits = not file.changes.closed and file.changes.length < FRAMES_MAX
         has_room = len(self._sealed) < SEALED_FILES_MAX and lease_time() >= self._retry_at
@@ -168,7 +168,7 @@ class SharedPages:
         return bool(self._sealed)
 
     def drop_unpinned(self) -> None:
-        """Forget the sealed files whose transactions have ended, and the pages kept for them."""
+        """Forget the sealed files whose transactions have finished, and the pages kept for them."""
         self._sealed = [each for each in self._sealed if each.is_pinned()]
 
     def view(self, shared_id: int, last: int) -> View:

@@ -37,7 +37,7 @@ log = logging.getLogger("quorum.sqlite")
 
 
 def open_snapshot(state: dict[str, Any], staged: Frames, view: View, lock: Condition) -> BinaryIO:
-    """Return a snapshot as a file for reading. The lock is that of the view."""
+    """Return a snapshot as a file for reading. The lock is the view's lock."""
     data = cbor2.dumps({"state": state, "staged": (numbers := list(staged))})
     header = MAGIC + len(data).to_bytes(8) + data
     return BufferedReader(
@@ -139,7 +139,7 @@ def split(chunks: Iterable[bytes]) -> Iterator[bytes]:
 class Digests:
     """Lets replicas be compared by the checksums of their pages, which are a thousandth of them.
 
-    A damaged checksum must not count as a difference, because a repair of its page is enough. So
+    A corrupt checksum must not count as divergence, because repairing its page is enough. So
     the pages are read where the checksums are not those that an earlier digest has verified.
     """
 
@@ -150,7 +150,7 @@ class Digests:
         self._verified_since = monotonic()
 
     def checksums(self, view: View) -> Iterator[bytes]:
-        """Yield the checksums of all pages. Raise `OSError` if a damaged page is found."""
+        """Yield the checksums of all pages. Raise `OSError` if a corrupt page is found."""
         if monotonic() - self._verified_since >= VERIFY_SECONDS:
             self._verified, self._verified_since = {}, monotonic()
         for first in range(0, view.count, PAGES_MAX):

@@ -184,7 +184,7 @@ class Writer:
     def next_entry(self) -> bytes | None:
         """Return what this server has to propose now. The caller holds the lock.
 
-        Each entry is made from the present state. So what is lost is sent again, and needs no
+        Each entry is made from the current state. So what is lost is sent again, and needs no
         session: the machine ignores a repetition.
         """
         self._log_long_turn()

@@ -178,7 +178,7 @@ class SavedTokens:
         return self._bearers.get(quorum.caller_of(secret))
 
     def set(self, secret: str, bearer: Bearer | None) -> None:
-        """Remember a token; `None`: it has ended."""
+        """Cache a token; `None` means that it is no longer valid."""
         key = quorum.caller_of(secret)
         if self._bearers.pop(key, None) != bearer:
             self._changed.set()

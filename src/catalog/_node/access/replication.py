@@ -64,7 +64,7 @@ class Replication:
     async def run(self, primary: Primary, servers: Servers, followed: str) -> NoReturn:
         """Copy each change, and raise the first error.
 
-        `followed` is the ID of the cluster from which the present copy came; empty if unknown.
+        `followed` is the ID of the cluster from which the current copy came; empty if unknown.
         """
         try:
             after, cluster_id = None, await primary.cluster_id()

@@ -48,7 +48,7 @@ def difference(
 
     Args:
         local: the agent's registrations.
-        stored: those of the catalog.
+        stored: the registrations in the catalog.
         outputs: false to ignore checks of which only the output differs, except for the first
             output, which explains why the service is not healthy yet. Outputs change often and
             matter little.

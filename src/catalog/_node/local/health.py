@@ -73,7 +73,7 @@ class CheckRun:
         return settled is not None and self._set(settled, output, now=now)
 
     def has_new_reason(self, *, now: float) -> bool:
-        """Return true if the check still fails, but for another reason than the log shows."""
+        """Return true if the check still fails, but not for the reason last logged."""
         output, time = self.logged
         failing = self.state.status is not Status.PASSING
         return failing and self.state.output != output and now - time >= REMINDER_SECONDS

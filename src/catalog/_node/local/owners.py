@@ -32,7 +32,7 @@ a deregistration, or the end of this agent."""
 
 
 class Owners:
-    """Decides whose definition a service has, and notices when its owners have ended."""
+    """Decides which owner's definition a service uses, and detects owners that are gone."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Owners:
         return known.owner in known.claims or trio.current_time() < self._started + RETURN_SECONDS
 
     def was_last(self, known: Registration, owner: str) -> bool:
-        """Return whether a service has no other owner than this one, which has ended."""
+        """Return whether this departed owner was the service's only owner."""
         if not known.owner or known.claims:
             return False
         return owner == known.owner or not self.may_be_held(known)
@@ -105,7 +105,7 @@ class Owners:
             self._local.registrations[service.id].claims[owner] = claim
 
     def end_claim(self, service_id: str, owner: str) -> None:
-        """Forget an owner; if the service has its definition, it gets that of the next one."""
+        """Remove an owner; if its definition was in use, switch to the next owner's."""
         known = self._local.registrations.get(service_id)
         if known is None:
             return
@@ -123,7 +123,7 @@ class Owners:
             self._deadlines_changed()
 
     def vacate_orphans(self, now: float) -> None:
-        """Make the services critical whose last owner has ended without a deregistration."""
+        """Mark a service critical if its last owner exited without deregistering it."""
         for key in list(takewhile(lambda key: self._orphans[key] <= now, self._orphans)):
             del self._orphans[key]
             known = self._local.registrations.get(key)

@@ -145,7 +145,7 @@ class RegistrationFiles:
             os.utime(self._results)
 
     def load_results(self) -> dict[str, CheckResult]:
-        """Return the results that still count; none if the file is missing or damaged."""
+        """Return the results that still count; none if the file is missing or corrupt."""
         try:
             results = _unsealed(self._results.read_bytes(), Results)
             stopped = time() - self._results.stat().st_mtime
@@ -165,7 +165,7 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
     """Return an agent's files; `None` if it has no data directory.
 
     Raises:
-        StartError: the registrations are damaged, cannot be read, or belong to another agent.
+        StartError: the registrations are corrupt, cannot be read, or belong to another agent.
 
     """
     if config.data_dir is None:

@@ -198,10 +198,10 @@ async def datagram(address: str, seconds: float) -> Result:
 
 
 async def script(args: tuple[str, ...]) -> Result:
-    """Run a program: exit code 0 passes, 1 warns, any other is critical.
+    """Run a program: exit status 0 passes, 1 warns, any other is critical.
 
-    The result is there when the program itself ends. Processes that it started in the background
-    go on, also if they still have its output open.
+    The result is available as soon as the program itself exits. Processes that it started in the
+    background keep running, even if they still have its output open.
     """
     if IS_WINDOWS:
         return Status.CRITICAL, "script checks do not run on Windows: use an HTTP or a TTL check"

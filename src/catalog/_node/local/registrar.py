@@ -131,7 +131,7 @@ class Registrar:
     async def register(
         self, caller: Caller, service: Service, *, keep: bool = True, owner: str = ""
     ) -> int:
-        """Register a service; if the catalog refuses it, the previous one stays. See `Claim`."""
+        """Register a service; if the catalog rejects it, the previous one stays. See `Claim`."""
         local, service = self.local, self._publisher.admit(service)
         claim, key = Claim(service, keep, owner, caller.token), service.id
         before = local.registrations.get(key) or Registration()

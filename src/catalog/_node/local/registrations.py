@@ -429,7 +429,7 @@ class LocalState:
         """Make checks critical whose TTL is over, and remove services that were critical too long.
 
         Returns:
-            The IDs of these checks, and those of these services.
+            The IDs of the affected checks, and the IDs of the affected services.
 
         """
         expired, removed = [], []

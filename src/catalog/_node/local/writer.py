@@ -62,7 +62,7 @@ class NodeWriter:
         return own.with_token(token) if token else own
 
     async def read(self) -> Reply[NodeView | None]:
-        """Read the node with the agent's token; if that has ended, with another one."""
+        """Read the node with the agent's token; if it is invalid, use another token."""
         name = self._local.node.name
         try:
             return await self.servers().read(Services.node, name)

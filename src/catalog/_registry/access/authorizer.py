@@ -102,7 +102,7 @@ class CheckedCaller(Caller):
         return visible(value, self)
 
     def missing(self, wanted: Iterable[Need]) -> Need | None:
-        """Return the first permission that the caller lacks, also if it is not enforced."""
+        """Return the first permission that the caller lacks, even if it is not enforced."""
         return self.permissions.missing(map(self._named, wanted))
 
     def explain(self, wanted: Iterable[Need]) -> list[str]:

@@ -34,7 +34,7 @@ Value: TypeAlias = "str | tuple[Setting, ...]"
 
 @frozen
 class Setting:
-    """A name with a text, or with a block of further settings."""
+    """A name with either a string value or a nested block of settings."""
 
     name: str
     value: Value
@@ -50,7 +50,7 @@ class _Token:
 
 
 def read_settings(text: str) -> tuple[Setting, ...]:
-    """Return the settings in a text; raise `ValueError` with the line of a mistake."""
+    """Parse settings from a string; on an error, raise `ValueError` with the line number."""
     return _Reader(text).read()
 
 

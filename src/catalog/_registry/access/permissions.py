@@ -96,7 +96,7 @@ class Permissions:
         return decision
 
     def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
-        """Return whether `decide` allows it; the answer is remembered, for long lists."""
+        """Return whether `decide` allows it; the result is cached, for long lists."""
         if len(name) > REMEMBERED_CHARS_MAX:
             return self.decide(resource, wanted, name).allowed
         question = resource, wanted, name
@@ -108,7 +108,7 @@ class Permissions:
         return allowed
 
     def reads_all(self, resource: str) -> bool:
-        """Return true if no name of a resource is hidden; the answer is remembered."""
+        """Return true if no name of a resource is hidden; the result is cached."""
         if resource not in self._reads_all:
             self._reads_all[resource] = self.decide_below(resource, Access.READ, "").allowed
         return self._reads_all[resource]

@@ -270,7 +270,7 @@ class Mode:
 
 @frozen
 class AccessRows:
-    """The rows of all three tables, or changes to them. `None` stands for a row that has ended."""
+    """The rows of all three tables, or changes to them. `None` stands for a deleted row."""
 
     tokens: Mapping[str, Token | None]
     policies: Mapping[str, Policy | None]

@@ -9,9 +9,9 @@ on. Unlike in Consul, an index therefore never decreases, at the cost of one spu
 which is part of the fencing token. Tombstones keep the lock index too, and a sweep keeps the
 highest. A recreated key thus continues the count, and no token is ever reused.
 
-**Lock-delays.** When a session ends without a release, its owner may not know that it has lost its
-locks, so no session can acquire them until the lock-delay expires (Chubby, Burrows 2006, section
-2.4). Consul loses this delay with a restart or a new leader; here it is replicated.
+**Lock delays.** When a session is invalidated without a release, its owner may not know that it has
+lost its locks, so no session can acquire them until the lock delay expires (Chubby, Burrows 2006,
+section 2.4). Consul loses this delay with a restart or a new leader; here it is replicated.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ class Keys(quorum.lowlevel.Expiring):
 
     @needs(lambda _self, key: Need("key", WRITE, key))
     def is_delayed(self, key: str) -> bool:
-        """Return true during the lock-delay of a key."""
+        """Return true during the lock delay of a key."""
         return key in self.delays.by_name
 
     @needs(lambda _self, key: Need("key", WRITE, key))
@@ -145,7 +145,7 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, key: Need("key", WRITE, key))
     @quorum.command
     def release(self, key: str, value: bytes, session: str, flags: int = 0) -> int:
-        """Write a key that the session holds, and release it without a lock-delay."""
+        """Write a key that the session holds, and release it without a lock delay."""
         check_write(key, value, flags)
         require_holder(key, self.entries.get(key), session)
         self._write(key, value, flags, "")

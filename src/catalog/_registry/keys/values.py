@@ -14,7 +14,7 @@ KEY_CHARS_MAX = 1024
 
 
 def check_key(key: object) -> None:
-    """Refuse empty or too long keys."""
+    """Reject a key that is empty or too long."""
     if not isinstance(key, str):
         raise TypeError(f"a key must be a str, not {key!r}")
     if not 0 < len(key) <= KEY_CHARS_MAX:
@@ -22,7 +22,7 @@ def check_key(key: object) -> None:
 
 
 def check_write(key: str, value: object, flags: int, cas: int | None = None) -> None:
-    """Refuse the arguments of a write, if one of them is invalid."""
+    """Validate the arguments of a write."""
     check_key(key)
     if not isinstance(value, bytes):
         raise TypeError(f"a value must be bytes, not {type(value).__name__}")
@@ -37,7 +37,7 @@ def check_write(key: str, value: object, flags: int, cas: int | None = None) -> 
 
 
 def check_deletion(key: str, cas: int | None, *, recurse: bool) -> None:
-    """Refuse the arguments of a deletion, if one of them is invalid."""
+    """Validate the arguments of a deletion."""
     if key != "" or not recurse:
         check_key(key)
     if recurse and cas is not None:

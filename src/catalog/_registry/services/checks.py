@@ -188,7 +188,7 @@ def _check_arguments(self: object, attribute: Attribute[Any], value: tuple[objec
 
 @frozen
 class ScriptCheck(Probe):
-    """A check that runs a program: exit code 0 is passing, 1 a warning, and any other critical.
+    """A check that runs a program: exit status 0 is passing, 1 a warning, and any other critical.
 
     Agents run scripts only if `enable_script_checks` is set.
     """

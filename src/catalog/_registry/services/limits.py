@@ -45,7 +45,7 @@ check_url = text_line(URL_CHARS_MAX)
 
 
 def check_address(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse addresses to which others cannot connect; the empty string is accepted."""
+    """Reject addresses that others cannot connect to; the empty string is accepted."""
     check_optional_name(self, attribute, value)
     if value in WILDCARDS:
         raise ValueError(
@@ -55,7 +55,7 @@ def check_address(self: object, attribute: Attribute[Any], value: object) -> Non
 
 
 def check_port(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse invalid port numbers; 0 means that there is no port."""
+    """Reject invalid port numbers; 0 means that there is no port."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise TypeError(f"{field_name(self, attribute)} must be an int, not {value!r}")
     if not 0 <= value <= 65535:
@@ -84,7 +84,7 @@ def check_tags(self: object, attribute: Attribute[Any], value: tuple[object, ...
 def check_extensions(
     self: object, attribute: Attribute[Any], value: Mapping[object, object]
 ) -> None:
-    """Refuse extensions that are too large, or not a mapping of str to str."""
+    """Reject extensions that are too large, or not a mapping of str to str."""
     if not value:
         return
     where = field_name(self, attribute)

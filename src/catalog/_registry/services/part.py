@@ -482,7 +482,7 @@ def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need
 
     Args:
         node: where it is registered.
-        name: that of the service. Without one, the permission for the node counts.
+        name: the service name. Without one, the permission for the node counts.
         remove: true if the permission for the node is enough in any case.
 
     """

@@ -1,6 +1,6 @@
 """Nodes, services, the states of their checks, and views of them. All are immutable.
 
-Constructors refuse invalid arguments with an error that names the field. Values that were accepted
+Constructors reject invalid arguments with an error that names the field. Values that were accepted
 before are read without validation, see `catalog._unchecked`.
 
 Durations are in seconds, and indexes are log indexes. An instance is a service together with its

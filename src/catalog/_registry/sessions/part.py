@@ -1,8 +1,8 @@
 """The sessions, with their commands and queries.
 
-A session ends when it is destroyed or expires, when its node is deregistered, or when one of its
-checks becomes critical or is deregistered. Other parts react to the `session_ended` event, for
-example by releasing the session's keys.
+A session is invalidated when it is destroyed or expires, when its node is deregistered, or when one
+of its checks becomes critical or is deregistered. Other parts react to the `session_ended` event,
+for example by releasing the session's keys.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Sessions(quorum.lowlevel.Expiring):
 
     @needs()
     def all(self, node: str = "") -> Reply[tuple[SessionRecord, ...]]:
-        """Return all sessions, or those of one node, sorted by ID."""
+        """Return all sessions, or one node's sessions, sorted by ID."""
         rows = self.rows.where("lower_node", node.lower()) if node else self.rows.scan()
         return reply(tuple(rows.values()), index_of(_topic_of(node) if node else ANY_SESSION))
 

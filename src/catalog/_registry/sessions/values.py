@@ -1,8 +1,8 @@
 """Sessions, which hold keys as locks.
 
-A session lives as long as it is renewed and its checks pass. When it ends, its keys are released or
-deleted, and cannot be acquired again until its lock-delay is over. In that time a slow holder can
-notice that it lost the lock. Fencing tokens stop even slower ones.
+A session lives as long as it is renewed and its checks pass. When it is invalidated, its keys are
+released or deleted, and cannot be acquired again until its lock delay expires. In that time a slow
+holder can notice that it lost the lock. Fencing tokens stop even slower ones.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ check_lock_delay = duration_range(0, LOCK_DELAY_SECONDS_MAX, f"{LOCK_DELAY_SECON
 
 
 class Behaviour(enum.Enum):
-    """What happens to a session's keys when it ends."""
+    """What happens to a session's keys when it is invalidated."""
 
     RELEASE = "release"
     DELETE = "delete"

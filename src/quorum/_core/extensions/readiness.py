@@ -18,7 +18,7 @@ def note_catching_up(state: State) -> None:
     """Check whether the state machine has applied the catch-up goal.
 
     The goal is the first commit index that is known to be current, because the log up to it has an
-    entry of the present term. Before that, a new leader may not know how much is committed
+    entry of the current term. Before that, a new leader may not know how much is committed
     (§5.4.2). A restarted follower may have such an entry from before, so it must hear the leader.
     """
     is_informed = state.is_leader or state.leader_commit >= state.commit
@@ -48,7 +48,7 @@ def note_pace(state: State) -> None:
 
 
 def keeps_up(state: State) -> bool:
-    """Return whether the present round of `note_pace` began less than an election timeout ago."""
+    """Return whether the current round of `note_pace` began less than an election timeout ago."""
     return state.now - state.pace_began < state.config.election_timeout
 
 

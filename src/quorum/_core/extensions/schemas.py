@@ -22,7 +22,7 @@ SCHEMAS_CHANGED: Final = "releases_changed"
 
 
 def for_followers(state: State) -> MemberSchemas:
-    """On the leader: return our schemas and those of other releases; none if there is only one."""
+    """On the leader: return the schemas of all releases, or none if only one is in use."""
     known = {name: data for name, data in state.member_schemas.items() if name in state.peers}
     _replace(state, known)
     differs = any(peer.release not in (0, state.machine_release) for peer in state.peers.values())
@@ -30,13 +30,13 @@ def for_followers(state: State) -> MemberSchemas:
 
 
 def on_leader_schemas(state: State, schemas: MemberSchemas) -> MemberSchemas:
-    """On a follower: adopt what the leader knows, and return the answer."""
+    """On a follower: adopt what the leader knows, and return the response."""
     _replace(state, dict(schemas))
     return ((state.id, state.machine_schemas),) if schemas else ()
 
 
 def on_follower_schemas(state: State, schemas: MemberSchemas) -> None:
-    """On the leader: note the answer of a follower."""
+    """On the leader: record a follower's response."""
     _replace(state, state.member_schemas | dict(schemas))
 
 

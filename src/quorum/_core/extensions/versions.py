@@ -78,7 +78,7 @@ def _is_paused_since(state: State, index: Index) -> bool:
 
 
 def other_releases(state: State) -> tuple[NodeId, ...]:
-    """Return the members that have reported another release than ours; leaders only."""
+    """Return the members that have reported a release other than ours; leaders only."""
     ours = state.machine_version, state.machine_release
     peers = state.peers.items()
     return tuple(name for name, it in peers if it.version and (it.version, it.release) != ours)

@@ -86,7 +86,7 @@ class ServerChoice:
         """True if the last dial suggests a wrong secret or certificate, and not an outage.
 
         Settings that have worked need stronger evidence, because a proxy also hangs up in an
-        outage, and a stranger may have got a server's address.
+        outage, and an unrelated process may have taken over a server's address.
         """
         errors = self._dial_errors
         if self._cluster.id:

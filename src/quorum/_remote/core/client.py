@@ -152,7 +152,7 @@ class ClientCore:
             self._remove_call(request, request.calls.index(call))
 
     def close(self) -> None:
-        """Fail all calls, also later ones, and hang up. It does not wait for any server."""
+        """Fail all pending and future calls, and disconnect. It does not wait for any server."""
         self.is_closed, self.deadline = True, inf
         for request in list(self._requests):
             self._fail(request, closed(in_doubt=request.may_have_happened))

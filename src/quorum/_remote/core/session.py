@@ -31,7 +31,7 @@ class SessionWindow:
         """The numbers of the writes that have not ended, lowest first."""
 
     def is_stale(self, now: float) -> bool:
-        """Return True if the session has ended, or might end before a new write is applied."""
+        """Return True if the session has expired or might expire before a new write is applied."""
         return self.has_expired or now > self._last_contact + self._ttl / 2
 
     @property
@@ -54,7 +54,7 @@ class SessionWindow:
         self._in_flight.pop(number, None)
 
     def note_answer(self, asked_at: float) -> None:
-        """Note an answer, which proves that the session was open when its request was sent."""
+        """Note an response, which proves that the session was open when its request was sent."""
         self._last_contact = max(self._last_contact, asked_at)
 
     def header(self, number: int) -> bytes:

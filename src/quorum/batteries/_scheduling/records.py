@@ -94,7 +94,7 @@ class JobRecord:
 
     @property
     def unfinished_run(self) -> RunStatus | None:
-        """The run that is under way or was interrupted, if there is one."""
+        """The run that is in progress or was interrupted, if there is one."""
         last = self.status.last_run
         return last if last and last.outcome == "running" else None
 
@@ -129,7 +129,7 @@ class JobRecord:
         self.settled = periods
 
     def end_run(self, run: RunStatus) -> None:
-        """Store and count a run that has ended."""
+        """Store and count a run that has finished."""
         status = evolve(self.status, last_run=run)
         if run.outcome == "succeeded":
             self.status = evolve(status, last_success=run.ended, successes=status.successes + 1)

@@ -72,11 +72,11 @@ class Scheduler:
 
     @property
     def is_shutting_down(self) -> bool:
-        """True if another block of this process is ending, or has just ended."""
+        """True if another block of this process is exiting or has just exited."""
         return trio.current_time() < self.shutdown[1]
 
     async def stop(self, since: float) -> None:
-        """Claim no further run, and wait for the present one until its grace period ends."""
+        """Stop claiming runs, and wait for the current run until its grace period expires."""
         if not self._is_stopping:
             self._is_stopping = True
             with trio.move_on_at(since + self._settings.grace):

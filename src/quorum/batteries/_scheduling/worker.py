@@ -129,7 +129,7 @@ class Worker:
             self._changes.popitem()[1].set()
 
     async def repeat(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Call `step` until cancelled, also through outages, recoveries and upgrades."""
+        """Call `step` until cancelled, even through outages, recoveries and upgrades."""
         while True:
             try:
                 await step()

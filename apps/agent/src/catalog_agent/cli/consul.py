@@ -90,7 +90,7 @@ class Omission(NamedTuple):
 
 
 class ErrorStatus(Failure):
-    """Consul has answered with an error."""
+    """Consul has responded with an error."""
 
     def __init__(self, response: httpx.Response) -> None:
         advice = f"; {ADVICE}" if response.status_code == httpx.codes.FORBIDDEN else ""

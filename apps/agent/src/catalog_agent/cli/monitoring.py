@@ -1,4 +1,4 @@
-"""`catalog history` and `catalog top`: the web page's data in a terminal."""
+"""`catalog history` and `catalog top`: the web UI's data in a terminal."""
 
 from __future__ import annotations
 
@@ -198,7 +198,7 @@ def _leader(overview: dict[str, Any]) -> str:
 
 
 def fitted(line: str, columns: int) -> str:
-    """Return a line that fits the terminal; a longer one ends after a whole word, with dots."""
+    """Fit a line to the terminal, truncating it at a word boundary with an ellipsis."""
     if len(line) <= columns:
         return line
     words = line[: columns - 3].rpartition(" ")[0].rstrip()

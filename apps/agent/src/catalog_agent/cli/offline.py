@@ -54,7 +54,7 @@ def demo(
         servers: The number of servers in each data centre.
         datacenters: The number of data centres; with several, the demo partitions the WAN.
         partition: Partition a serverless cluster instead, use both sides, then heal it.
-        stay: Keep the cluster and its web page running until Ctrl-C.
+        stay: Keep the cluster and its web UI running until Ctrl-C.
         keep: Keep data directories and logs in this new directory.
         json: Print only a JSON summary at the end.
 

@@ -86,7 +86,7 @@ class Flags:
         advertise_wan: Where other data centres reach this server, if not at --bind-wan.
         retry_join_wan: The WAN address of a server in another data centre. May be repeated.
         http: Serve Consul's HTTP API here, usually 127.0.0.1:8500, or unix://PATH.
-        ui: Serve the web page at /ui/ on the --http address. Enabled by default with --dev.
+        ui: Serve the web UI at /ui/ on the --http address. Enabled by default with --dev.
         dns: Serve DNS here (UDP and TCP), usually 127.0.0.1:8600.
         dns_recursor: An upstream resolver for other domains. May be repeated. Default: refuse such
             queries.
@@ -200,7 +200,7 @@ class Run:
         return self._configured is not None
 
     async def serve(self) -> None:
-        """Run until a signal, then leave or stop; a second signal ends it at once."""
+        """Run until a signal, then leave or stop; a second signal exits immediately."""
         with trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)

@@ -35,7 +35,7 @@ async def create(
         name: A description.
         ttl: The session expires unless it is renewed within this time. Default: never.
         lock_delay: How long the session's keys stay locked after it is lost.
-        behaviour: What happens to the session's keys when it ends.
+        behaviour: What happens to the session's keys when it is invalidated.
 
     """
     async with via.connect() as client:

@@ -72,7 +72,7 @@ class Cluster:
         """Start all agents, and retry with other ports if one is taken.
 
         Raises:
-            ChildDied: an agent ended by itself.
+            ChildDied: an agent exited unexpectedly.
 
         """
         for attempt in range(1, STARTS_MAX + 1):
@@ -115,7 +115,7 @@ class Cluster:
             self.scene.servers[agent.name] = ServerState(agent.name, agent.address)
 
     def kill(self, agent: AgentProcess) -> None:
-        """End an agent with SIGKILL."""
+        """Kill an agent with SIGKILL."""
         assert agent.child is not None
         agent.child.kill()
         if agent.name in self.scene.servers:
@@ -156,12 +156,12 @@ class Cluster:
             await trio.sleep(LOOK_SECONDS)
 
     def announce_page(self, agent: AgentProcess) -> None:
-        """Show the address of the web page of an agent that will not be killed."""
+        """Show the address of the web UI of an agent that will not be killed."""
         self.scene.agent, self.scene.page = agent.address, f"http://{agent.http}/ui/"
         self.scene.tell(f"web page: {self.scene.page}")
 
     async def wait_edge(self) -> None:
-        """Wait until the client agent answers, and knows all servers."""
+        """Wait until the client agent responds and knows all servers."""
         while True:
             with contextlib.suppress(catalog.CatalogError, OSError):
                 async with catalog.connect(self.edge.address) as client:

@@ -1,7 +1,7 @@
 """A consumer: a process that calls `http://words/count` through the load balancer.
 
 The work is real: it sends the source files of Python's standard library, one after another, and
-compares each answer with its own count. It prints its progress for the demo, as lines of JSON.
+compares each response with its own count. It prints its progress for the demo, as lines of JSON.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ WORKERS = 2
 
 
 def texts() -> list[str]:
-    """Return some real texts: the sources of the standard library."""
+    """Return sample documents: the source files of the standard library."""
     sources = sorted(Path(os.__file__).parent.glob("*.py"))[:TEXTS_MAX]
     found = [path.read_text(encoding="utf-8", errors="replace") for path in sources]
     return [text for text in found if len(text.encode()) <= BODY_BYTES_MAX] or [str(__doc__)]

@@ -29,7 +29,7 @@ class ConsumerMonitor:
         return frozenset(self.report.providers)
 
     def start(self, supervisor: Supervisor, nursery: trio.Nursery, *arguments: str) -> None:
-        """Start the consumer, and read what it prints until it ends."""
+        """Start the consumer and read its output until it exits."""
         module = "catalog_agent.demo.consumer"
         nursery.start_soon(
             self._listen, supervisor.start("consumer", module, *arguments, piped=True)
@@ -70,7 +70,7 @@ class ConsumerMonitor:
             await self._news.wait()
 
     async def wait_calls(self, count: int) -> None:
-        """Wait until this many more calls were answered."""
+        """Wait until this many more calls have completed."""
         goal = self.report.calls + count
         while self.report.calls < goal:
             await self._news.wait()

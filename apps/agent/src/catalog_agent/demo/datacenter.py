@@ -59,7 +59,7 @@ class Datacenter:
         )
 
     def kill_providers(self) -> None:
-        """End them all with SIGKILL."""
+        """Kill them all with SIGKILL."""
         for child in self.providers.values():
             child.kill()
 

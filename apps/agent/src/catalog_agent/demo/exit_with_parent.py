@@ -2,7 +2,7 @@
 
 The demo starts each of its processes through this module, with the arguments `MODULE ARGUMENT...`.
 A demo that is killed with SIGKILL cannot stop its children, so they must exit by themselves. Their
-standard input is a pipe from the demo, which every system closes when the demo ends.
+standard input is a pipe from the demo, which every system closes when the demo exits.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import threading
 
 
 def main(arguments: list[str]) -> None:
-    """Run the module `arguments[0]` until standard input ends."""
+    """Run the module `arguments[0]` until standard input is closed."""
     pipe = os.dup(0)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # on Windows our read would block all other uses
     threading.Thread(target=_exit_at_end, args=(pipe,), daemon=True).start()

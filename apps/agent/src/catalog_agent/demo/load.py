@@ -59,7 +59,7 @@ class Ledger:
     async def wait_acknowledged(self, *, begun_after: float) -> float:
         """Wait for an acknowledged write whose attempt began after a moment; return when it came.
 
-        A write that was under way before proves nothing: its answer may have been on the wire.
+        A write already in flight proves nothing: its response may have been on the wire.
         """
         event = trio.Event()
         entry = (begun_after, event)

@@ -53,7 +53,7 @@ class Child:
         return self.process.poll() is None
 
     def kill(self) -> None:
-        """End it with SIGKILL, as a crash or a power cut would."""
+        """Kill the process with SIGKILL, to simulate a crash or power failure."""
         self.killed = True
         self.process.kill()
         self.process.wait()
@@ -134,7 +134,7 @@ class Supervisor:
             await trio.sleep(LOOK_SECONDS)
 
     def close(self) -> None:
-        """End every child and remove the directory; safe to call more than once."""
+        """Kill every child and remove the directory; safe to call more than once."""
         for child in self.children:
             child.killed = True
             child.process.kill()  # does nothing to one that was waited for

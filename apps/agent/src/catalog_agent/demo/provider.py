@@ -31,7 +31,7 @@ WORD = re.compile(r"[^\W\d_]+")
 
 
 def count_words(text: str) -> dict[str, int | str]:
-    """Return how many words a text has, how many distinct ones, and which occurs most often."""
+    """Return the word count, the number of distinct words, and the most frequent word."""
     counts = Counter(word.lower() for word in WORD.findall(text))
     favourite = min(counts, key=lambda word: (-counts[word], word), default="")
     return {"words": counts.total(), "distinct": len(counts), "favourite": favourite}

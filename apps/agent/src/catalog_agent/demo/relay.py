@@ -82,7 +82,7 @@ class Gate:
         return format_address(self.port.address)
 
     def count(self, other: str, data: bytes) -> None:
-        """Note what the server exchanges with a data centre, unless that is its own."""
+        """Record the server's traffic with a remote data centre."""
         if other != self.datacenter:
             self.packets += 1
             self.traffic += len(data)

@@ -24,7 +24,7 @@ async def count_lost(
     *,
     datacenter: str = "",
 ) -> int:
-    """Return how many keys are missing or have another value than was written.
+    """Return how many keys are missing or have the wrong value.
 
     Args:
         written: the acknowledged keys with their values.

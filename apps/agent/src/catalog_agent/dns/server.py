@@ -134,7 +134,7 @@ class DnsServer:
 
         Args:
             data: the message.
-            size_max: the size of the response; `None`: that of a datagram.
+            size_max: the maximum response size; `None` means the datagram limit.
             client: the address of the client.
 
         """

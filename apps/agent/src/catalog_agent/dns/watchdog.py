@@ -31,7 +31,7 @@ class Watchdog:
             self._catalog.nursery.start_soon(self._run)
 
     def remove(self, scope: trio.CancelScope) -> None:
-        """Forget a lookup that has ended."""
+        """Forget a lookup that has finished."""
         del self._lookups[scope]
 
     async def _run(self) -> None:

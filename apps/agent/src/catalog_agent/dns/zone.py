@@ -1,7 +1,7 @@
 """The records of the zone: nodes, service instances, and the zone itself.
 
-An instance has its own address or that of its node. If that is a host name, an address query gets a
-CNAME record. An SRV record must point to a name (RFC 2782): the node's, or `<hex>.addr` if the
+An instance uses its own address, or else its node's. If that is a host name, an address query gets
+a CNAME record. An SRV record must point to a name (RFC 2782): the node's, or `<hex>.addr` if the
 service has its own address. The addresses of these names are included in the response, so that one
 query is enough.
 """

@@ -65,7 +65,7 @@ class Restores(quorum.lowlevel.Expiring):
 
     @quorum.command
     def add(self, upload: str, number: int, data: bytes, *, is_last: bool) -> int:
-        """Add a chunk, and return the index. Chunk 0 ends any other upload."""
+        """Add a chunk, and return the index. Chunk 0 aborts any other upload."""
         if number == 0:
             self._drop()
         elif upload not in self.uploads.by_name or number != len(self.chunks):

@@ -21,7 +21,7 @@ class ServerCalls:
     async def ask(
         self, caller: Caller, method: Callable[..., Any], *args: Any, forward: bool, **kwargs: Any
     ) -> Any:
-        """Return a server's answer. Without `forward`, the call was passed on already."""
+        """Return a server's response. Without `forward`, the call was passed on already."""
         if not forward:
             raise NoLeader(self._node.membership.status.activity())
         connections = self._node.connections

@@ -24,7 +24,7 @@ NEVER: Final = "0001-01-01T00:00:00Z"
 
 
 def token_json(one: Token, names: dict[str, str]) -> Json:
-    """Return a token; `names` has those of policies and roles by ID."""
+    """Return a token; `names` maps policy and role IDs to names."""
     body = {
         "AccessorID": one.accessor,
         "SecretID": one.secret,
@@ -40,7 +40,7 @@ def token_json(one: Token, names: dict[str, str]) -> Json:
 
 
 def role_json(one: AccessRole, names: dict[str, str]) -> Json:
-    """Return a role; `names` has those of policies by ID."""
+    """Return a role; `names` maps policy IDs to names."""
     body = {
         "ID": one.id,
         "Name": one.name,

@@ -213,7 +213,7 @@ async def replication(call: HttpRequest) -> Response:
 
 
 async def login(call: HttpRequest) -> NoReturn:
-    """Refuse logins, auth methods and binding rules, which do not exist here."""
+    """Reject logins, auth methods and binding rules, which are not supported."""
     await call.catalog.read(Tokens.resolve)
     raise HttpError(501, "auth methods are not supported: create a token, or a role")
 

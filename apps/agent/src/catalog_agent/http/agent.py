@@ -193,7 +193,7 @@ async def _report(call: HttpRequest, status: Status, note: str) -> Response:
 
 
 async def health_by_id(call: HttpRequest) -> Response:
-    """Return the health of one service, also as the status of the response."""
+    """Return the health of one service, and reflect it in the HTTP status."""
     service_id = call.part("service", missing=MISSING_SERVICE)
     found = await call.catalog.call(Registrar.service, service_id)
     health = await call.catalog.call(Registrar.health, found.name) if found else {}

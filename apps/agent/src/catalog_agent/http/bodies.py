@@ -68,7 +68,7 @@ class Fields:
         return self._values.get(_field(name)) is not None
 
     def only(self, names: frozenset[str]) -> None:
-        """Refuse other fields than these (see `field_names`), and features of Consul Enterprise.
+        """Reject any other fields (see `field_names`), and Consul Enterprise features.
 
         Empty fields are accepted, because clients send all fields that they know.
         """

@@ -27,7 +27,7 @@ TEXT_CHARS_MAX: Final = 64
 
 
 def parse_duration(value: object, *, what: str = "duration") -> float:
-    """Return the seconds of a text in Go's notation, or of a number of nanoseconds.
+    """Convert a Go duration string, or a number of nanoseconds, to seconds.
 
     Raises:
         ValueError: it is neither; the message names `what`.

@@ -48,7 +48,7 @@ LOG_SECONDS: Final = 10.0
 
 
 class Guard:
-    """ASGI middleware that refuses requests of foreign web pages, and those above a rate limit."""
+    """ASGI middleware that rejects cross-site requests and enforces rate limits."""
 
     def __init__(self, app: ASGIApp, settings: HttpSettings) -> None:
         self._app = app

@@ -34,7 +34,7 @@ async def overview(call: HttpRequest) -> Response:
 
 
 async def history(call: HttpRequest) -> Response:
-    """Return the latest events, the newest first; the parameters are those of `History.events`."""
+    """Return the latest events, newest first; see `History.events` for the parameters."""
     events, headers = await read(
         call,
         History.events,

@@ -124,7 +124,7 @@ def parse_number(text: str, *, what: str) -> int:
 
 
 def parse_bool(text: str, *, what: str) -> bool:
-    """Return the value of a text that Go's `ParseBool` accepts.
+    """Parse a boolean as Go's `ParseBool` does.
 
     Raises:
         ValueError: the text is something else.

@@ -128,7 +128,7 @@ class Parser:
         self._held_bytes = 0
 
     def on_message_complete(self) -> None:
-        """End the request."""
+        """Mark the request as complete."""
         self._request.complete = True
         self._held_bytes = 0
 

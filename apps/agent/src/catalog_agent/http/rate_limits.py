@@ -99,7 +99,7 @@ class Reserve:
     """The responses since the last one that showed the lock."""
 
     def admits(self, now: float) -> bool:
-        """Return true, and count the request, if the reserve has not ended and is not used up."""
+        """Count the request and return true, unless the reserve is revoked or used up."""
         if self.doubts >= DOUBTS_MAX or self.bucket.delay(now):
             return False
         self.bucket.tokens -= 1
@@ -118,8 +118,8 @@ class LockReserves:
     of a machine have the same address, so the limit for each client does not protect them either.
     Only a request that has succeeded earns a reserve, so a flood cannot pose as a lock's holder.
 
-    A reserve ends when the responses no longer show a lock. No time could tell that, because a
-    session without a TTL holds its locks in silence.
+    A reserve is revoked when the responses no longer show a lock. No time could tell that, because
+    a session without a TTL holds its locks in silence.
     """
 
     def __init__(self) -> None:

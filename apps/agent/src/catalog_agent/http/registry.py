@@ -99,7 +99,7 @@ def read_node(call: HttpRequest, name: str) -> Awaitable[Reply[NodeView | None]]
 
 
 def read_nodes(call: HttpRequest, **selection: Any) -> Awaitable[Reply[tuple[NodeView, ...]]]:
-    """Read the nodes; the keywords are those of `Lookups.nodes`."""
+    """Read the nodes; keyword arguments are passed to `Lookups.nodes`."""
     replication = call.options.replication
     return call.catalog.call(Lookups.nodes, options_of(call), replication=replication, **selection)
 
@@ -151,7 +151,7 @@ def filter_of(call: HttpRequest, fields: Fields) -> Callable[[Any], bool] | None
     """Return the request's filter for objects with these fields.
 
     Without a filter that is `None`, with which Python's `filter` passes all objects that are not
-    empty. Call this before anything is read, so that an invalid filter does not wait for news.
+    empty. Call this before anything is read, so that an invalid filter fails without blocking.
     """
     if not call.options.filter:
         return None

@@ -69,7 +69,7 @@ def _settings(fields: Fields) -> dict[str, Any]:
 
 
 async def destroy(call: HttpRequest) -> Response:
-    """End a session; it is not an error if it does not exist."""
+    """Destroy a session; it is not an error if it does not exist."""
     await call.catalog.destroy_session(call.name("session", missing=MISSING))
     return call.json(True)
 

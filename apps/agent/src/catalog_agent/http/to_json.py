@@ -265,7 +265,7 @@ def node_check(one: NodeCheck) -> Json:
 
 
 def instance_checks(one: Instance) -> list[Json]:
-    """Return the checks of a service, without those of its node."""
+    """Return a service's checks, excluding node checks."""
     definitions = one.service.named_checks() if one.service.checks else {}
     return [
         check(state, one.node.name, one.service, definitions.get(state.id)) for state in one.checks
@@ -273,7 +273,7 @@ def instance_checks(one: Instance) -> list[Json]:
 
 
 def node_checks(view: NodeView) -> list[Json]:
-    """Return every check on a node: its own, beginning with that of gossip, and its services'."""
+    """Return every check on a node: the gossip check, other node checks, then service checks."""
     own = (() if view.health is None else (view.health,)) + view.checks
     found = [check(state, view.node.name, None) for state in own]
     for one in view.instances:

@@ -1,4 +1,4 @@
-"""An overview for agents that offer none, such as those of `catalog.open_catalog`."""
+"""An overview for agents that offer none, such as agents started by `catalog.open_catalog`."""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ def _service_problem(one: ServiceSummary) -> Problem:
 
 
 def with_gossip(one: ServiceSummary, other: ServiceSummary) -> ServiceSummary:
-    """Return the summary of a service together with that of its gossip instances."""
+    """Return a service's summary, including its gossip instances."""
     cause = one.cause or other.cause
     if one.cause and other.cause:
         cause += f"; {other.warning + other.critical} more with gossip replication"

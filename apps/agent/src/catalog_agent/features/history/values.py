@@ -78,7 +78,7 @@ class HistoryEvent:
 
 
 def shorten(text: str) -> str:
-    """Return a text on one line, with at most `TEXT_CHARS_MAX` characters."""
+    """Shorten a string to one line of at most `TEXT_CHARS_MAX` characters."""
     return " ".join(text[:TEXT_CHARS_MAX].split())
 
 

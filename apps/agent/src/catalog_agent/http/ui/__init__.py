@@ -1,4 +1,4 @@
-"""The web page at `/ui/`: static files that use only the public HTTP API.
+"""The web UI at `/ui/`: static files that use only the public HTTP API.
 
 app.js       the frame: navigation, token, and the notice about outdated data
 api.js       requests, and blocking queries that reconnect
