@@ -50,7 +50,7 @@ def parser_for(doc: str | None, *, plot: bool = False) -> argparse.ArgumentParse
     parser.add_argument("--quick", action="store_true", help="a short smoke test")
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     if plot:
-        parser.add_argument("--plot", type=plot_file, metavar="FILE", help="chart to write (SVG/PNG)")
+        parser.add_argument("--plot", type=plot_file, metavar="FILE", help="chart (.svg or .png)")
     return parser
 
 

@@ -22,7 +22,7 @@ PATIENCE_SECONDS: Final = 60.0
 
 
 class PageAgent:
-    """A `catalog agent` process that serves the web page; `settings` are lines of its file."""
+    """A `catalog agent` process that serves the web UI; `settings` are lines of its file."""
 
     def __init__(self, directory: Path, name: str, settings: str) -> None:
         port, http = free_ports(2)

@@ -52,7 +52,7 @@ def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", default="*", help=f"patterns that select from: {', '.join(WORKLOADS)}")
+    parser.add_argument("--only", default="*", help=f"patterns for: {', '.join(WORKLOADS)}")
     options = parser.parse_args(argv)
     patterns = options.only.split(",")
     if not (names := [one for one in WORKLOADS if any(fnmatch(one, each) for each in patterns)]):

@@ -341,7 +341,7 @@ class Catalog(BaseCatalog):
         Args:
             node: the node that the session is tied to.
             name: a human-readable label.
-            ttl: the time to live in seconds, or `None` if the session needs no renewal.
+            ttl: the TTL in seconds, or `None` if the session needs no renewal.
             behaviour: what happens to the session's keys when it is invalidated.
             lock_delay: how long its keys cannot be acquired after the session is invalidated, in
                 seconds.
@@ -419,7 +419,7 @@ class Catalog(BaseCatalog):
 
         Args:
             name: a human-readable label.
-            ttl: the time to live in seconds. Without renewal, the session expires after one to two
+            ttl: the TTL in seconds. Without renewal, the session expires after one to two
                 TTLs.
             lock_delay: how long a lost session's keys cannot be acquired, in seconds.
             behaviour: what happens to the session's keys when it is invalidated.

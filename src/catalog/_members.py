@@ -30,7 +30,7 @@ class MemberHealth(enum.Enum):
 
     @property
     def alive(self) -> bool:
-        """True if requests can be sent to the member; a suspected one may well be alive."""
+        """True if requests can be sent to the member, even if it is suspected."""
         return self in (MemberHealth.ALIVE, MemberHealth.SUSPECT)
 
 

@@ -1,4 +1,4 @@
-"""The catalog's exceptions. Those shared with `quorum` are the same classes.
+"""The catalog's exceptions. Errors shared with `quorum` are the same classes.
 
     CatalogError        an alias of `quorum.QuorumError`
     ├── Unavailable     it cannot be done now; nothing was written, and a retry is safe

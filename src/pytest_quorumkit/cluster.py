@@ -56,7 +56,7 @@ class AsyncioCluster(_Names[AsyncioCallers]):
 def start_cluster(
     stack: ExitStack, make: Callable[[], Any], /, *, servers: int = 3, **options: Any
 ) -> Any:
-    """Start servers that run until the stack is closed; in asyncio, return a coroutine for that."""
+    """Start servers that run until the stack is closed; under asyncio, return a coroutine."""
     if trio.lowlevel.in_trio_task():
         raise RuntimeError(
             "this test runs on trio: use `quorum.testing.open_cluster`, or "

@@ -122,7 +122,7 @@ class Witness:
         self._process: Popen[bytes] | None = None
 
     def start(self, numbers: Collection[int]) -> None:
-        """Begin to watch for these signals. The child exits by itself if this process is killed."""
+        """Start watching for these signals. The child exits by itself if this process is killed."""
         if IS_WINDOWS or not is_plain_python():
             return
         line = [sys.executable, "-I", "-S", "-c", _WITNESS, *(str(int(each)) for each in numbers)]

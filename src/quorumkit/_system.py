@@ -342,7 +342,7 @@ def is_uwsgi_master() -> bool:
     """Return whether this is the process from which uWSGI forks its workers.
 
     uWSGI forks without taking the GIL. If another thread holds the GIL at that moment, the worker
-    waits for it for ever, before any Python code runs. So no background thread should run in this
+    waits for it forever, before any Python code runs. So no background thread should run in this
     process.
     """
     worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)

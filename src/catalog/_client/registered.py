@@ -37,7 +37,7 @@ PROGRAM = uuid4().hex[:8]
 
 
 class Listing(int):
-    """The index at which the catalog has got a service of `Catalog.registered`."""
+    """The index at which the catalog stored a service from `Catalog.registered`."""
 
     connected = True
     """False from the loss of the agent until the service is registered again."""

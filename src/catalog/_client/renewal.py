@@ -1,7 +1,7 @@
 """The loop that renews a session or an ephemeral row.
 
-The servers end a lease no sooner than its time to live after they have received the last renewal.
-So its holder counts from the moment at which it *sent* the last one that succeeded (Chubby's
+A lease expires no sooner than one TTL after the servers received its last renewal.
+The holder therefore counts from when it *sent* the last successful renewal (Chubby's
 session lease; Burrows 2006, section 2.8).
 """
 

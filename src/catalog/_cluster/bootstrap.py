@@ -104,11 +104,11 @@ def advance(
 
     Args:
         state: the progress so far.
-        expect: the number of servers that bootstrap the cluster, including this one; 0: this server
-            only joins an existing cluster.
+        expect: the number of servers that bootstrap the cluster, including this one; 0 if this
+            server only joins an existing cluster.
         known: all servers of its data centre in gossip, including itself, failed ones, and those
             that have left.
-        cluster_id: the cluster that it has heard of; empty: none.
+        cluster_id: the cluster that it has heard of; empty if none.
         expects_call: a former cluster of this server calls it, or has not had the time to.
 
     """

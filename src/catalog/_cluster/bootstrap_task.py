@@ -211,7 +211,7 @@ def _founders(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
 
 
 async def announce_recovery(agents: KnownAgents, connections: Connections) -> None:
-    """Tell the new cluster ID to the agents that still publish the one from before a recovery.
+    """Send the new cluster ID to agents that still publish the ID from before a recovery.
 
     Any request does that, because the handshake of its connection contains the ID.
 

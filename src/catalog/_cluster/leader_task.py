@@ -36,7 +36,7 @@ async def repeat_while_leading(
     *,
     wait_change: Callable[[], Awaitable[None]],
 ) -> None:
-    """Repeat some work while this server leads, until cancelled.
+    """Run the work repeatedly while this server is the leader, until cancelled.
 
     The work runs for one term: it begins when the state has all acknowledged writes, and is
     cancelled when leadership is lost.

@@ -49,7 +49,7 @@ class KnownAgents:
 
     @property
     def bootstrapped(self) -> list[Address]:
-        """The addresses of the other living servers that take part in Raft."""
+        """The addresses of the other live servers that take part in Raft."""
         return [
             one.address
             for name, one in self.present.items()

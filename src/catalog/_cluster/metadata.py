@@ -106,7 +106,7 @@ class AgentMetadata:
 
 
 def describe_kinds(name: str, kind: str, other: str, other_kind: str) -> str:
-    """Say why two servers of different kinds cannot be in one cluster."""
+    """Explain why two servers of different kinds cannot be in one cluster."""
     return (
         f"{name} replicates the kind {kind!r}, and {other} the kind {other_kind!r}: start all "
         f"servers with the same class, or give their clusters different names"
@@ -114,7 +114,7 @@ def describe_kinds(name: str, kind: str, other: str, other_kind: str) -> str:
 
 
 def describe_unprotected(name: str, other: str) -> str:
-    """Say why the server `name`, which has no access control, may not join `other`."""
+    """Explain why the server `name`, which has no access control, may not join `other`."""
     return (
         f"{name} has no access control, unlike {other}, so it would answer everybody: start it "
         f"with the same `acl` settings"

@@ -178,7 +178,7 @@ class AgentConfig:
     """The agents to join, as `host:port` or SRV record names. They are resolved on every attempt,
     and only one needs to respond; see docs/registries/discovery.md."""
     retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
-    """How long to retry joining before start-up fails, in seconds; 0 means a single attempt. Unlike
+    """How long to retry joining before startup fails, in seconds; 0 means a single attempt. Unlike
     in Consul, the addresses belong in `join`."""
     bootstrap_expect: int = field(default=0, kw_only=True)
     """The number of servers that bootstrap the cluster together: 1, or preferably 3 or 5. It must

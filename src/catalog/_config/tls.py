@@ -12,7 +12,7 @@ alternative names (dNSName or URI, no wildcards) states a role and a data centre
 An agent's certificate also contains its name, so one server cannot impersonate another. A holder of
 the cluster's secret, which replaces these files, has all names and roles.
 
-Gossip uses datagrams, which TLS does not protect. It has encryption keys of its own (`encrypt`).
+Gossip uses datagrams, which TLS does not protect. It has its own encryption keys (`encrypt`).
 """
 
 from __future__ import annotations

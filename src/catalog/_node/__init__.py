@@ -1,1 +1,1 @@
-"""A registry node: its components, its start-up, and the methods that it offers."""
+"""A registry node: its components, its startup, and the methods that it offers."""

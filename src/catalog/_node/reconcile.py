@@ -63,9 +63,9 @@ def node_of(agent: KnownAgent) -> Node:
 def reconcile(
     nodes: Mapping[str, NodeView], members: Mapping[str, MemberView], *, leader: str
 ) -> tuple[list[Operation], list[Operation]]:
-    """Return the operations for the nodes that have gone, and then those for the living ones.
+    """Return two lists of operations: for departed nodes, and for live nodes.
 
-    The first must be done first: an agent can have the ID of a failed node, or its name in another
+    Apply the two lists in order: an agent can have the ID of a failed node, or its name in another
     case. Within each list the order does not matter.
 
     Args:

@@ -48,7 +48,7 @@ class GaveUp(ConnectionError):
 
 @frozen
 class Hello:
-    """The first frame of each end. An agent repeats it when its cluster ID has changed."""
+    """The first frame of each end. An agent resends it when its cluster ID changes."""
 
     cluster: str
     """Empty: the caller accepts any cluster."""

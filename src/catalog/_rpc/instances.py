@@ -29,7 +29,7 @@ _last: Final[dict[str, Encoded]] = {}
 def encode_instances(
     service: str, instances: tuple[Instance, ...], earlier: Encoded = ((), [])
 ) -> list[bytes]:
-    """Return the encoding of each instance. Those in `earlier` are not encoded again either."""
+    """Return the encoding of each instance. Instances in `earlier` are not encoded again either."""
     before, parts = _last.get(service, ((), []))
     if instances is not before:
         known = dict(zip(map(id, (*before, *earlier[0])), (*parts, *earlier[1]), strict=True))
@@ -39,7 +39,7 @@ def encode_instances(
 
 
 def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
-    """Return the instances. Those that have not changed stay the same objects."""
+    """Return the instances. Instances that have not changed stay the same objects."""
     instances, before = _last.get(service, ((), []))
     if parts != before:
         known = dict(zip(before, instances, strict=True))

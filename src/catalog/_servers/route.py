@@ -58,7 +58,7 @@ class Route:
         return self._nursery.cancel_scope.cancel_called
 
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - for subclasses
-        """Return what takes the next call. The client moves between the servers by itself."""
+        """Return what takes the next call. The client fails over between servers automatically."""
         if self.is_closed:
             raise NoServers("this agent or client is closed")
         if self.client is None:

@@ -73,7 +73,7 @@ class Network:
         self.gossip.loss = self.raft.loss = share
 
     def heal(self) -> None:
-        """Let everything pass again."""
+        """Heal all network faults."""
         self._cuts.clear()
         self.lose(0.0)
 

@@ -46,7 +46,7 @@ class Failed(Exception):
 
 
 class OrderFailed(Failed):
-    """A node responded to a command with an error. It accepts further orders."""
+    """A node responded to a command with an error. It still accepts commands."""
 
 
 @frozen

@@ -26,7 +26,7 @@ class Progress:
     done: int = 0
 
     def step(self, what: str) -> None:
-        """Say what is being measured now."""
+        """Show what is being measured now."""
         if sys.stderr.isatty():
             full = BAR_WIDTH * self.done // max(1, self.total)
             bar = "█" * full + "░" * (BAR_WIDTH - full)

@@ -53,7 +53,7 @@ class Claims:
         return is_open
 
     async def finish(self) -> None:
-        """Give the tasks some time to end."""
+        """Give the tasks some time to finish."""
         if self._running:
             with trio.move_on_after(CLOSE_SECONDS, shield=True):
                 await self._idle.park()

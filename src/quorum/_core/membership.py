@@ -3,8 +3,8 @@
 A configuration takes effect as soon as it is in the log, and is derived from the log
 (`Log.members`). So truncating the log restores the previous configuration, and installing a
 snapshot activates the snapshot's. A change of voters goes through C_old,new, in which every
-decision needs both majorities; when that is committed, the leader at that time appends C_new. A
-leader that is not in C_new leads until C_new is committed, not counting itself, then steps down.
+decision needs both majorities; once C_old,new is committed, the leader at that time appends C_new.
+A leader that is not in C_new leads until C_new is committed, not counting itself, then steps down.
 
 A change starts only after the previous one has completed and the leader has committed an entry in
 its own term (the 2015 correction to the thesis). Two leaders can therefore never hold
@@ -220,7 +220,7 @@ def has_removed(state: State, candidate: NodeId, request: RequestVote) -> bool:
     """Return True if the candidate was removed, and its log is too old to show that.
 
     Leaders stop replicating to a server that they remove. That server may never receive the entry
-    that removes it, and would ask for votes for ever unless the reply tells it. If the candidate's
+    that removes it, and would ask for votes forever unless the reply tells it. If the candidate's
     log is as new as ours, we say nothing: a configuration that we lack may have added it again.
     """
     log = state.log

@@ -81,7 +81,7 @@ def _ask(state: State, leader: NodeId, read: ReadRequested) -> None:
 
 
 def on_read_index(state: State, sender: NodeId, message: ReadIndex, server_id: ServerId) -> None:
-    """Handle a follower's request for a read index. The request is of our own term."""
+    """Handle a follower's request for a read index. The request is from the current term."""
     lease_for = server_id if message.wants_lease else None
     if not state.is_leader:
         state.send(sender, ReadIndexReply(state.term, message.context, None))
@@ -172,7 +172,7 @@ def confirm(state: State) -> None:
 
 
 def confirmed_round(state: State) -> int:
-    """Return the newest round that a majority has answered; -1: none. The leader counts itself."""
+    """Return the newest round that a majority has answered, or -1. The leader counts itself."""
     acked = {state.id: state.round}
     for name, peer in state.peers.items():
         if peer.counts:

@@ -57,7 +57,7 @@ def on_proposed(state: State, event: Proposed) -> None:
 
 
 def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> None:
-    """Receiver's side of AppendEntries (Figure 2), for a message of our own term."""
+    """Receiver's side of AppendEntries (Figure 2), for a message from the current term."""
     follow(state, sender)
     if message.commit > state.leader_commit:
         state.leader_commit = message.commit
@@ -180,11 +180,11 @@ def on_append_reply(
 
 
 def advance_commit(state: State) -> None:
-    """Commit what a majority has, if it is of our own term (Figure 2, Leaders; §5.3, §5.4.2).
+    """Commit current-term entries stored on a majority (Figure 2, Leaders; §5.3, §5.4.2).
 
     "If there exists an N such that N > commitIndex, a majority of matchIndex[i] >= N, and
     log[N].term == currentTerm: set commitIndex = N." Our own log counts as far as it is durable.
-    Terms never fall along a log, so the entries of our own term are those from `term_start` on.
+    Terms never decrease along a log, so the current term's entries begin at `term_start`.
     """
     index = state.replicated()
     if state.holders:
@@ -217,7 +217,7 @@ def replicate(state: State) -> None:
 
 
 def send_awaited_commits(state: State) -> None:
-    """Send a new commit index at once to each follower at which a caller waits for it.
+    """Send a new commit index immediately to each follower at which a caller waits for it.
 
     The other followers learn it with the next entries, or after `Config.commit_delay`.
     """

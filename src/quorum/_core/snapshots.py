@@ -116,7 +116,7 @@ def on_compacted(state: State, mark: SnapshotMark, *, keep_tail: bool) -> None:
 
 
 def on_not_compacted(state: State, mark: SnapshotMark) -> None:
-    """Our snapshot was not saved: nothing has changed, and the next one is due at once."""
+    """Our snapshot was not saved: nothing has changed, and the next one is due immediately."""
     state.snapshotting = False
     if mark.index > state.log.mark.index:
         state.unsnapshotted_bytes += state.config.snapshot_bytes

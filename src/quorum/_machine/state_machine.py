@@ -320,7 +320,7 @@ class ServerTraceback(Exception):
     def later(cls, error: BaseException) -> Callable[[], ServerTraceback]:
         """Return a function that formats it, and keeps neither the exception nor its frames.
 
-        Those would form a cycle that refers to the whole state; see `quorumkit._collector`.
+        They would form a cycle that refers to the whole state; see `quorumkit._collector`.
         """
         return partial(cls._format, TracebackException.from_exception(error, lookup_lines=False))
 
@@ -366,14 +366,14 @@ _PLAIN_RESULTS = frozenset({bytes, int, type(None)})  # a look-up here is faster
 
 
 def succeeded(result: Any) -> Any:
-    """Return the result of a command, or raise the error that it stands for."""
+    """Return the result of a command, or raise the error that it represents."""
     if type(result) in _PLAIN_RESULTS or not isinstance(result, (Failed, WithoutResult)):
         return result
     raise error_of(result)
 
 
 def error_of(result: Failed | WithoutResult) -> QuorumError:
-    """Return the error that a result stands for."""
+    """Return the error that a result represents."""
     if isinstance(result, SessionEnded):
         return SessionExpired(result.reason)
     if isinstance(result, Failed):

@@ -143,7 +143,7 @@ def check_call(call: Call) -> None:
 
 
 def is_open(state: object) -> bool:
-    """Return whether this is a guarded object that checks nobody at present."""
+    """Return whether this is a guarded object whose checks are currently disabled."""
     return isinstance(state, Guarded) and not state._checks_callers()  # noqa: SLF001 - hidden from clients
 
 

@@ -710,7 +710,7 @@ def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) 
 
 
 def identity_of_object(state: object) -> int:
-    """Return the identity of the code of an object and of its parts; see `identity_of`."""
+    """Return the code identity of an object and its parts; see `identity_of`."""
     if declared_release(type(state)) is not None:
         return identity_of([type(state)])
     parts = [state]

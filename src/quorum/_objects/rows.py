@@ -102,7 +102,7 @@ class Rows:
         return not (ours and differ(ours, theirs, DEPTH_MAX))
 
     def result(self) -> Any:
-        """Return the result, in a container of its own."""
+        """Return the result, in a new container."""
         return self.place.with_items(self.frame, self.items)
 
     def changes_since(self, base: Rows | None) -> tuple[list[Span] | None, Any]:

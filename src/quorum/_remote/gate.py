@@ -66,7 +66,7 @@ class Gate:
             await self._read(partial(self._guarded.look, check))
 
     async def hide_traceback(self, error: Exception, write: Write | Exception) -> None:
-        """Remove the traceback from the error of a command, unless an operator has called that."""
+        """Remove the traceback from a command's error, unless the caller is an operator."""
         if self._guarded is not None:
             caller = write.caller if isinstance(write, Write) else caller_of("")
             may_see = partial(self._guarded.look, partial(is_operator, caller=caller))

@@ -252,7 +252,7 @@ class Applier:
             raise
 
     def close(self, error: MakeError) -> None:
-        """Give this error to all callers of `wait`: nothing more will be applied."""
+        """Fail all callers of `wait` with this error: nothing more will be applied."""
         for _, _, waiter in self._watchers:
             waiter.fail(error())
         self._watchers.clear()

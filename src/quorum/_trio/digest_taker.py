@@ -201,7 +201,7 @@ class DigestTaker:
         return index if index <= entries.last else None
 
     def start(self, nursery: trio.Nursery, on_quiet: Callable[[], None]) -> None:
-        """Begin to time the digests. Call `on_quiet` when one is due without a further entry."""
+        """Start timing the digests. Call `on_quiet` when one is due without a further entry."""
         self._nursery = nursery
         nursery.start_soon(self._keep_time, on_quiet)
 

@@ -57,7 +57,7 @@ class FullDisk:
         self._ran_out = trio.Event()
 
     async def make_room(self, full: DiskFull, failures: int) -> None:
-        """Return when a write is worth another attempt. The argument counts its failures so far."""
+        """Return when a write that has failed `failures` times is worth retrying."""
         if failures <= COMPACTIONS_MAX:
             await self._compact_log()
         elif failures == COMPACTIONS_MAX + 1:

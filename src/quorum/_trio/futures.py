@@ -69,7 +69,7 @@ class SharedWaiter(SharedFuture):
         return wait_task_rescheduled(_abort)  # noqa: ASYNC105 - the caller awaits it
 
     def settle(self, result: object) -> None:
-        """Give this result to all callers."""
+        """Deliver this result to all callers."""
         SharedFuture.settle(self, result)
         self._early = shared = self._result
         for task in self._tasks:
@@ -78,7 +78,7 @@ class SharedWaiter(SharedFuture):
                 reschedule(task, shared)
 
     def fail(self, error: MakeError) -> None:
-        """Give this error to all callers."""
+        """Fail all callers with this error."""
         SharedFuture.fail(self, error)
         self._early = outcome.Error(error())
         for task in self._tasks:

@@ -188,7 +188,7 @@ class Loop:
         )
 
     def try_snapshots(self, digest_with_trial: Callable[[Any], SnapshotData]) -> None:
-        """Let each digest also show whether the state can be saved; see `Trial`."""
+        """Make each digest also show whether the state can be saved; see `Trial`."""
         if self.digests is not None:
             self.digests.trial = Trial(digest_with_trial, self.snapshots.request)
 

@@ -85,11 +85,11 @@ class Columns:
         """See `Layout.proves`."""
 
     def pack(self, value: Any, *, verify: bool = True) -> Column:
-        """Return the column of one value. With `verify`, raise unless it comes back unchanged."""
+        """Return the column of one value. With `verify`, raise unless it survives a round trip."""
         return self._layout.pack([value], verify=verify)
 
     def unpack(self, column: Column) -> Any:
-        """Return the value of a decoded column; raise any error if that is invalid."""
+        """Return the value of a decoded column; an invalid column may raise any error."""
         return self._layout.unpack(column, 1)[0]
 
     def _new_layout(self, kind: Any, level: int) -> Layout:

@@ -52,7 +52,7 @@ class Layout:
     """The levels of nesting that a value may have."""
 
     def proves(self, _value: Any, _seen: list[int], /) -> bool:
-        """Return True if the classes in one value prove that its row comes back unchanged.
+        """Return True if the classes in one value prove that its row survives a round trip.
 
         The list gets the ID of each part that can change, to show which of them occur twice.
         """
@@ -68,7 +68,7 @@ class Layout:
         return False
 
     def pack(self, values: list[Any], *, verify: bool) -> Column:
-        """Return the column of a block. With `verify`, raise unless it comes back unchanged."""
+        """Return the column of a block. With `verify`, raise unless it survives a round trip."""
         if self.fits(values):
             is_proven = verify and self._has_only_parts(values)
             column = self._split(values, verify=is_proven)
@@ -110,7 +110,7 @@ def _are_containers(kind: type, values: list[Any]) -> bool:
 
 @frozen
 class Atoms(Layout):
-    """A class whose values all come back unchanged."""
+    """A class whose values all survive a round trip."""
 
     kind: type
 

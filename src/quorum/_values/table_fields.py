@@ -49,7 +49,7 @@ class TableFields:
         self._values = attrgetter(*types, "__class__")  # the last name ensures a tuple
 
     def undo_for(self, owner: object) -> Callable[[], None]:
-        """Return a function that gives these fields their present values back."""
+        """Return a function that restores these fields to their current values."""
         return partial(self._restore, owner, self._read(owner))
 
     def find(self, owner: object, table: object) -> tuple[str, Any] | None:

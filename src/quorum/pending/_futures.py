@@ -176,12 +176,12 @@ class Group:
         return len(self.commands) or len(self.waiters)
 
     def settle(self, result: object) -> None:
-        """Give this answer to all callers."""
+        """Deliver this answer to all callers."""
         Future.settle_each(self.waiters, repeat(result))
         self.waiters.clear()
 
     def fail(self, error: MakeError) -> None:
-        """Give this error to all callers."""
+        """Fail all callers with this error."""
         for waiter in self.waiters:
             waiter.fail(_partly(waiter) if waiter.results else error())
         self.waiters.clear()

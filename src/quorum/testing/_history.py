@@ -72,8 +72,8 @@ class History:
     async def put(self, client: str, key: Hashable, value: Hashable, call: Awaitable[T]) -> T:
         """Await the call, which puts this value.
 
-        Until it returns, and for ever if it raises, its outcome is unknown: an error that says that
-        nothing was written may speak of the last attempt only.
+        Until it returns, and forever if it raises, its outcome is unknown: an error that says that
+        nothing was written may refer only to the last attempt.
         """
         access = Access(client, key, value, True, next(self._order), trio.current_time())
         accesses = self.accesses.setdefault(key, [])

@@ -140,7 +140,7 @@ async def running(make: LinkFactory, config: Config, *names: NodeId) -> AsyncIte
 
 
 async def insist(sender: End, receiver: End, send: Send) -> None:
-    """Repeat a message until it has arrived, because each single one may be lost."""
+    """Resend a message until it arrives, because any single copy may be lost."""
     with expecting(f"a {type(send.message).__name__} to arrive at {send.to}", sender.config):
         while send.message not in [message for _, message in receiver.mailbox.messages]:
             sender.link.send([send])
@@ -159,7 +159,7 @@ def largest_payload(config: Config) -> int:
 
 
 async def send_largest(ann: End, bob: End) -> float:
-    """Repeat the largest message until it has arrived; return the seconds that this copy took."""
+    """Resend the largest message until it arrives; return that copy's latency in seconds."""
     size = largest_payload(ann.config)
     large, arrived = append_entries(size), bob.mailbox.messages
     what = (

@@ -76,7 +76,7 @@ class LinkCluster(Cluster[Lines]):
         introduce({name: self.links[name] for name in self.servers})
 
     def failed(self, name: NodeId, error: Exception) -> None:  # noqa: ARG002 - as in the base class
-        """Let the error of a server end the check."""
+        """Fail the check with a server's error."""
         raise error
 
     async def write(self, size: int = 1) -> NodeId:

@@ -60,7 +60,7 @@ class Reference:
         resume_version(machine, 1, 0)
 
     def compare_results(self, name: NodeId, entries: Entries, results: Sequence[Any]) -> None:
-        """Apply those entries that are new; fail the run if a server has got other results."""
+        """Apply the new entries; fail the run if a server produced different results."""
         for index, result in enumerate(results, entries.first):
             if index > self.index:
                 with self._failing(f"State machine, at entry {index}"):

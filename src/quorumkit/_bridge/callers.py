@@ -284,7 +284,7 @@ def as_async(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, 
 def wrap_manager(
     call: Callable[P, T], original: Callable[..., object], returns: type, facade: object
 ) -> Callable[P, T]:
-    """Let `help` show the original's parameters and docstring, but the wrapper's return type."""
+    """Make `help` show the original's parameters and docstring, but the wrapper's return type."""
     shown = returns.__name__ + (f"[{facade.__name__}]" if isinstance(facade, type) else "")
     vars(call)["__signature__"] = signature(original).replace(return_annotation=shown)
     return update_wrapper(call, original)

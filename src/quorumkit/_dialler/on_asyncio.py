@@ -21,8 +21,9 @@ async def dial(dialler: Dialler, handshake: Callable[[socket.socket, Address], A
     Args:
         dialler: the servers, and what is known about them.
         handshake: gets a connected socket for `loop.create_connection(sock=...)`, and the server
-            as the dialler was given it. Several may run at once. It owns the socket, so it closes
-            its transport if it fails or is cancelled. A result that comes too late is closed.
+            as the dialler was given it. Several may run concurrently. It owns the socket, so it
+            closes its transport if it fails or is cancelled. A result that comes too late is
+            closed.
 
     Raises:
         DialError: each address was tried once, and none responded.

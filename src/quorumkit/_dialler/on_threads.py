@@ -28,8 +28,8 @@ def dial(
     Args:
         dialler: the servers, and what is known about them.
         handshake: receives a new socket, set to the per-attempt timeout, and the server as it was
-            passed to the dialler. Several may run at once, each in a thread. It closes the socket
-            if it fails after wrapping it in TLS. A result that comes too late is closed.
+            passed to the dialler. Several may run concurrently, each in a thread. It closes the
+            socket if it fails after wrapping it in TLS. A result that comes too late is closed.
         timeout: seconds after which the caller gives up.
 
     Raises:

@@ -32,10 +32,11 @@ async def dial(
 
     Args:
         dialler: the servers, and what is known about them.
-        handshake: gets a new stream, and the server as the dialler was given it. Several may run
-            at once, so it should change no shared state. All streams but the winner's are closed.
+        handshake: receives a new stream, and the server as it was passed to the dialler. Several
+            may run concurrently, so it should change no shared state. All streams but the winner's
+            are closed.
         nursery: runs the lookups, which may outlast this call.
-        source: the local IP address from which to connect; None: any.
+        source: the local IP address from which to connect, or None for any.
         open_stream: replaces TCP and its lookups. Without it, each stream is a `SocketStream`.
 
     Raises:

@@ -166,7 +166,7 @@ class Dialler:
         return "; ".join(text for server in servers for text in server.describe())
 
     def update(self, servers: Iterable[Address]) -> None:
-        """Replace the servers. Those that stay keep their order, and new ones come after them."""
+        """Replace the servers. Remaining servers keep their order, and new ones come after them."""
         wanted, known = dict.fromkeys(servers), self.servers
         new = [address for address in wanted if address not in known]
         self._random.shuffle(new)
@@ -203,7 +203,7 @@ class Dialler:
         return Race(self, list(self._servers), now, wake)
 
     def note_success(self, attempt: Attempt) -> None:
-        """Let the next race begin with the address that has answered."""
+        """Make the next race begin with the address that has answered."""
         self.prefer(attempt.server)
         for server in self._servers:
             server.problems.clear()
@@ -214,7 +214,7 @@ class Dialler:
 class Race:
     """One try at each address of each server, until the driver has a connection.
 
-    The driver starts `lookups`. It then calls `advance` at once, at `deadline`, and whenever an
+    The driver starts `lookups`. It then calls `advance` immediately, at `deadline`, and whenever an
     attempt or a lookup has finished. At the end it cancels the attempts, but not the lookups.
     """
 

@@ -57,7 +57,7 @@ def _warn_if_loopback(host: str, bound: list[str]) -> None:
 
 
 def wildcard_host() -> str:
-    """Return the host that stands for all addresses of this machine, with IPv6 if it has that."""
+    """Return the wildcard address of this machine, including IPv6 if available."""
     return ANY_IPV6 if socket.has_dualstack_ipv6() else WILDCARDS[0]
 
 

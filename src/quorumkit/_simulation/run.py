@@ -137,7 +137,7 @@ class Run:
             raise
 
     async def complete_all(self) -> None:
-        """Cancel the workloads, and count them as completed: these are meant to run for ever."""
+        """Cancel the workloads, and count them as completed: these are meant to run forever."""
         self._cancelled_as = "completed"
         await self._cancel_all()
 

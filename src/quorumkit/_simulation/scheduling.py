@@ -16,7 +16,7 @@ from trio._core import _run
 
 @contextmanager
 def seeded(seed: int) -> Iterator[None]:
-    """Let trio schedule the tasks of this block in the same order in each run with this seed."""
+    """Make trio schedule the tasks of this block in the same order in each run with this seed."""
     state, sorts = _run._r.getstate(), _run._ALLOW_DETERMINISTIC_SCHEDULING  # noqa: SLF001
     setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)  # noqa: B010 - it is final
     _run._r.seed(seed)  # noqa: SLF001

@@ -221,7 +221,7 @@ def send_request(
 
 
 def compare_soon(state: State) -> None:
-    """Let the next ping compare the lists; the interval grows with the cluster."""
+    """Make the next ping compare the lists; the interval grows with the cluster."""
     interval = state.config.exchange_interval * exchange_scale(state.members.size)
     state.schedule.set((Due.COMPARE, 0), state.now + interval)
     state.compare_next = True

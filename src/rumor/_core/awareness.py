@@ -13,7 +13,7 @@ nacks, and stretch the interval but not the timeout. We depart from the paper in
   late, sends another ping or answer, or refutes a suspicion. The silence of dead members says
   nothing about this one. By the paper's rule the survivors of a mass failure probe nine times less
   often, just when they have the most to detect. But a probe that this member itself finished late
-  counts at once, because the member is then known to be slow.
+  counts immediately, because the member is then known to be slow.
 - A member that is alone has no target to probe, so its score falls by one in each period.
 """
 

@@ -109,7 +109,7 @@ class Vivaldi:
         return median(recent) if recent else None
 
     def forget(self, name: Name) -> None:
-        """Drop what was measured to a member."""
+        """Discard the measurements for a member."""
         self._recent.pop(name, None)
 
     def _move(self, other: Coordinate, round_trip: float) -> None:

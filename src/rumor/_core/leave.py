@@ -68,7 +68,7 @@ def on_leave_ack(state: State, ack: Ack) -> None:
 
 
 def on_force_leave(state: State, tag: int, name: Name) -> None:
-    """Declare that a dead member has left; a living one would refute it at once."""
+    """Declare that a dead member has left; a live one would refute it immediately."""
     held = state.members.get(name)
     if held is not None and held.health is Health.DEAD and not state.has_left:
         on_update(state, Leave(name, held.incarnation))

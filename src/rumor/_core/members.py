@@ -70,7 +70,7 @@ def update_of(peer: Peer) -> Update:
 
 
 def record_hash(peer: Peer | None) -> int:
-    """Return a 128-bit hash of a living member's record, and 0 for all others.
+    """Return a 128-bit hash of a live member's record, and 0 for all others.
 
     The sum of these hashes identifies a member list. It can be updated without looking at the
     records that have not changed.
@@ -129,12 +129,12 @@ class Members:
 
     @property
     def others(self) -> int:
-        """The number of living other members, suspects included."""
+        """The number of other live members, suspects included."""
         return len(self._live)
 
     @property
     def size(self) -> int:
-        """The number of living members with this one: the paper's n."""
+        """The number of live members, including this one: the paper's n."""
         return len(self._live) + 1
 
     @property
@@ -146,7 +146,7 @@ class Members:
         return self._hash_sum
 
     def changed_since(self, changes: int) -> list[Name] | None:
-        """Return whose records have changed since `changes` had a value; ``None``: too many."""
+        """Return the members changed since this value of `changes`, or ``None`` if too many."""
         count = self.changes - changes
         if count > len(self._changed):
             return None
@@ -184,7 +184,7 @@ class Members:
         return list(self._live)
 
     def sample(self, count: int, random: Random, *, without: Container[Name] = ()) -> list[Peer]:
-        """Return up to `count` different living other members, chosen at random."""
+        """Return up to `count` different other live members, chosen at random."""
         if len(self._live) <= 4 * count:
             names = [name for name in self._live if name not in without]
             random.shuffle(names)

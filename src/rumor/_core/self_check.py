@@ -41,7 +41,7 @@ some members may work all the time, as when a firewall stands between two groups
 
 
 def on_stream_failed(state: State, name: Name | None) -> None:
-    """Tell a living member that a stream to it has failed."""
+    """Tell a live member that a stream to it has failed."""
     if name is not None and is_live(state, name):
         _send(state, state.members.view[name].address, name, is_answer=False)
 

@@ -376,7 +376,7 @@ class State:
         self.ihaves.remove(key)
 
     def shorten_suspicion(self, name: Name) -> None:
-        """Let a suspicion last for the shortest time, as if it had been confirmed often enough."""
+        """Cut a suspicion to the minimum timeout, as if it had enough confirmations."""
         suspicion = self.suspicions.get(name)
         if suspicion is not None:
             suspicion.shorten()
@@ -398,7 +398,7 @@ class State:
     def flush(self) -> list[Effect]:
         """Return the effects of this step, with gossip items in each datagram.
 
-        New items are sent to some members at once, and to some more soon after: the first round
+        New items are sent to some members immediately, and to some more soon after: the first round
         leaves out about one member in twenty, which would wait for a whole interval.
 
         Random choices alone leave out a member for good now and then. So each member also sends new

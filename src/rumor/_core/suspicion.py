@@ -66,7 +66,7 @@ class Suspicion:
         return True
 
     def shorten(self) -> None:
-        """Let the suspicion last no longer than the shortest one."""
+        """Reduce the suspicion's timeout to the minimum."""
         self.longest = self.shortest
 
     @property

@@ -100,7 +100,7 @@ def before_exchange(state: State, counts: tuple[EventCount, ...]) -> None:
     """Add the series of another member, so that their events are accepted.
 
     A process that sent events before it knew the cluster's clock gave its series an early one.
-    Full ledgers would drop that series at once, so it gets the current clock.
+    Full ledgers would drop that series immediately, so it gets the current clock.
     """
     mine = state.me, state.series
     if len(state.ledger) < SERIES_MAX <= len(counts) and state.ledger.get(mine) is not None:

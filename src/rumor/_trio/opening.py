@@ -1,4 +1,4 @@
-"""Agent start-up and shutdown: the port, the core and the background tasks."""
+"""Agent startup and shutdown: the port, the core and the background tasks."""
 
 from __future__ import annotations
 

@@ -104,7 +104,7 @@ class Publisher:
 
     @property
     def conflicts(self) -> dict[Name, Conflicted[Member]]:
-        """The present conflicts by name."""
+        """The current conflicts by name."""
         since = trio.current_time() - self.conflict_time
         return {name: event for name, (at, event) in self._conflicts.items() if at > since}
 

@@ -65,13 +65,13 @@ AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
 
 
 def member_of(peer: Peer) -> Member:
-    """Return a record as users see it."""
+    """Convert an internal record to a public `Member`."""
     meta = tags_of(peer.meta)
     return Member(peer.name, peer.address, meta, peer.health, peer.incarnation, peer.run_id)
 
 
 def event_of(notification: Notification) -> MembershipEvent:
-    """Return a notification as users see it."""
+    """Convert an internal notification to a public event."""
     event: Any = evolve(notification, member=member_of(notification.member))  # type: ignore[arg-type]
     return cast("MembershipEvent", event)
 

@@ -102,8 +102,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     group.add_argument(
         "--one-way",
         action="store_true",
-        help=f"links that work one way, too: all of up to {ALL_WAYS_MAX} servers, of more those "
-        "that have been met",
+        help=f"include one-way links: every topology of up to {ALL_WAYS_MAX} servers, "
+        "and a selection for larger clusters",
     )
     group.add_argument(
         "--hold",

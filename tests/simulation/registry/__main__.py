@@ -30,7 +30,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=20, help="number of seeds to run")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--length", type=float, help="seconds of fault injection per run")
-    parser.add_argument("--datacenters", type=int, default=1, metavar="N", help="data centres to run")
+    parser.add_argument("--datacenters", type=int, default=1, metavar="N", help="joined by a WAN")
     parser.add_argument(
         "--traffic", action="store_true", help="print the idle traffic between data centres"
     )

@@ -56,7 +56,7 @@ FALSE: Final = {"0", "f", "F", "false", "FALSE", "False"}
 
 
 class FilterError(ValueError):
-    """The expression is not valid. The text says where, and what was expected there."""
+    """The expression is not valid. The message gives the position and what was expected there."""
 
 
 def parse_filter(expression: str, fields: Fields = None) -> Filter:

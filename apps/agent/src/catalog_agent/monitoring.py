@@ -26,7 +26,7 @@ async def load_overview(
 ) -> dict[str, Any]:
     """Return the fields of `OverviewReport`, and `servers` with role, term and replication lag.
 
-    Each node also has `endpoint`: its address with the port, if that is known. See
+    Each node also has `endpoint`: its address with the port, if known. See
     `Overviews.overview` for the arguments.
     """
     try:

@@ -88,7 +88,7 @@ def unpack(data: bytes) -> bytes:
 
 
 async def restore(catalog: BaseCatalog, data: bytes) -> int:
-    """Replace the whole registry with the contents of a snapshot; return the index of that.
+    """Replace the whole registry with a snapshot's contents; return the restore's index.
 
     Nothing changes before the last part has arrived: an interrupted restoration has no effect.
 

@@ -49,7 +49,7 @@ PORT_POLLS_SILENT: Final = 100
 
 
 class Registered:
-    """Wraps an ASGI application and keeps it registered from start-up to shutdown.
+    """Wraps an ASGI application and keeps it registered from startup to shutdown.
 
     The instance is registered as soon as its port accepts connections, even if the agent starts
     later. A server's workers share the registration until the last one exits. The server must

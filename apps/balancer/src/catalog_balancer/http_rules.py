@@ -58,7 +58,8 @@ class Exchange(Pick):
         """Record that the instance gave no response; return whether to try another one.
 
         `may_be_upload` is true if the library raises the same error when the caller's own stream
-        fails. With such a body it counts like status 500, which never ejects an instance at once.
+        fails. With such a body it counts like status 500, which never ejects an instance
+        immediately.
         """
         is_unclear = may_be_upload and sent and not self._in_memory
         failure = describe(error) if is_unclear else error
@@ -100,7 +101,7 @@ class Exchange(Pick):
 class Connections(Generic[T]):
     """An adapter's connections by instance. They are closed when the instance has left and is idle.
 
-    Each name has connections of its own, because a TLS connection has proved only one name.
+    Each name has its own connections, because a TLS connection is verified for only one name.
     """
 
     def __init__(self, make: Callable[[], T], close: Callable[[T], None]) -> None:

@@ -164,7 +164,7 @@ class Adapter(HTTPAdapter):
     def get_connection_with_tls_context(
         self, request: requests.PreparedRequest, verify: Any, proxies: Any = None, cert: Any = None
     ) -> Any:
-        """See `HTTPAdapter`; each instance has pools of its own."""
+        """See `HTTPAdapter`; each instance has its own pools."""
         pool: Any
         if proxies or not isinstance(request, _ToInstance):
             pool = super().get_connection_with_tls_context(request, verify, proxies, cert)

@@ -62,7 +62,7 @@ class Store:
         return leases.callers.run(in_time)
 
     def avoid_leadership(self) -> None:
-        """Begin to hand Raft leadership to another server, if this one has it."""
+        """Start transferring Raft leadership to another server, if this server is the leader."""
         leases, portal = self._leases.inner, self._leases.callers.portal
         if isinstance(leases, Replica) and leases.server.is_leader:
             portal.post(lambda _: portal.nursery.start_soon(_resign, leases.server), lambda _: None)

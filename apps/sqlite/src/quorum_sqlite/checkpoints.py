@@ -9,7 +9,7 @@ copied into it. These steps make a power failure harmless at any moment:
 3. The thread replaces `checkpoint` by one without that file, and then removes the file.
 
 A file-level copy of a running server can combine files from different moments, so `checkpoint` ends
-with a `_Fingerprint` of the pages, which is verified at start-up. Release 0.6 ignores it.
+with a `_Fingerprint` of the pages, which is verified at startup. Release 0.6 ignores it.
 """
 
 from __future__ import annotations

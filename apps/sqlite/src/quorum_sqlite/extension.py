@@ -22,9 +22,9 @@ OTHER_BUILDS: Final = ("pysqlite3", "sqlean")
 
 
 def load_extension() -> None:
-    """Load it in one of two ways. Raise `ImportError` if this Python allows neither.
+    """Load the extension in one of two ways. Raise `ImportError` if this Python allows neither.
 
-    The Pythons of uv hide SQLite's functions, but can load extensions. pyenv's builds cannot load
+    uv's Python builds hide SQLite's functions, but can load extensions. pyenv's builds cannot load
     extensions, but use a shared library whose functions can be looked up.
     """
     for name in OTHER_BUILDS:

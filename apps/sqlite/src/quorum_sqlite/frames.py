@@ -1,8 +1,8 @@
 """Pages outside of the database file. A *frame* is one version of one page, as in SQLite's WAL.
 
 A page is written into a frame file once, and stays there until a checkpoint copies it into the
-database file. A transaction that outgrows memory has a file of its own. That file is adopted by the
-staged write, and then by the database, so only its index changes hands.
+database file. A transaction that outgrows memory spills to its own file. That file is adopted by
+the staged write, and then by the database, so only its index changes hands.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def write_records(descriptor: int, records: Mapping[int, bytes], size: int) -> N
 
 
 class FrameFile:
-    """Frames, numbered from 0. The file ends with this object, unless a checkpoint keeps it.
+    """Frames, numbered from 0. The file is deleted with this object, unless checkpointed.
 
     One thread at a time may write, while any others read.
     """

@@ -62,7 +62,7 @@ def patched(old: bytes, patches: Patches) -> bytes:
 
 
 def with_new_schema_cookie(first_page: bytes, seed: bytes) -> bytes:
-    """Let the schema cookie leap to a value that depends on the seed.
+    """Set the schema cookie to a value that depends on the seed.
 
     A connection keeps its parsed schema while this counter is the same. If a restored or new
     cluster counted up to the same value with other tables, that connection would corrupt them.

@@ -75,8 +75,8 @@ class RequestFailed(Exception):
 class Conflict(RequestFailed):
     """The transaction has changed nothing, and can be repeated: "database is locked".
 
-    A commit must never raise this. Programs may repeat a commit that has met a lock, and the second
-    one would succeed with nothing left to commit.
+    A commit must never raise this. Programs may retry a commit that failed on a lock, and the retry
+    would succeed with nothing left to commit.
     """
 
     code = 517  # SQLITE_BUSY_SNAPSHOT

@@ -92,7 +92,7 @@ class RedoLog:
         self._mark(_boot_id())
 
     def close(self) -> None:
-        """Let the log survive a restart of the machine."""
+        """Make the log survive a restart of the machine."""
         if self._is_marked:
             with suppress(OSError), self._path.open("ab") as file:
                 sync_file(file.fileno())

@@ -139,11 +139,11 @@ class Room:
         return max(0, _free_bytes(machine.directory) - machine.checkpoint_bytes() - FLOOR_BYTES)
 
     def why_behind(self) -> str:
-        """Say why a transaction waits for the earlier commits."""
+        """Explain why a transaction waits for the earlier commits."""
         return _WAITING if self._machine.is_waiting else self._writer.why_behind()
 
     def amend(self, statistics: quorum.lowlevel.Statistics) -> quorum.lowlevel.Statistics:
-        """Let a server that waits for room count as stalled, so that it is not ready."""
+        """Report a server that is waiting for disk space as stalled, and therefore not ready."""
         return evolve(statistics, stalled=True) if self._machine.is_waiting else statistics
 
     def check(self, size: int) -> None:

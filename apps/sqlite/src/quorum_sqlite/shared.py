@@ -96,7 +96,7 @@ def _map_index(descriptor: int) -> object:
 
 
 class SharedPages:
-    """The present shared file of a server, and the sealed ones that transactions still pin.
+    """The current shared file of a server, and the sealed ones that transactions still pin.
 
     The methods for leases and stale reads are thread-safe. All others need the machine's lock.
     """

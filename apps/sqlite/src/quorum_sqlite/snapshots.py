@@ -37,7 +37,7 @@ log = logging.getLogger("quorum.sqlite")
 
 
 def open_snapshot(state: dict[str, Any], staged: Frames, view: View, lock: Condition) -> BinaryIO:
-    """Return a snapshot as a file for reading. The lock is the view's lock."""
+    """Return a snapshot as a file for reading. `lock` protects the view."""
     data = cbor2.dumps({"state": state, "staged": (numbers := list(staged))})
     header = MAGIC + len(data).to_bytes(8) + data
     return BufferedReader(

@@ -121,7 +121,7 @@ class Writer:
             self._update()
 
     def describe_holder(self) -> str:
-        """Say why a writer has to wait. This takes no lock, which a large commit holds for long."""
+        """Explain why a writer has to wait. This takes no lock, which a large commit holds for long."""
         if (turn := self._turn) is not None:
             return f"Another transaction is writing, in {turn.owner} on this machine."
         (server,) = self.machine.state.queue[:1] or [""]
@@ -130,7 +130,7 @@ class Writer:
         return self.why_behind()
 
     def why_behind(self) -> str:
-        """Say why this server has not applied an entry that a transaction waits for."""
+        """Explain why this server has not applied an entry that a transaction waits for."""
         return CATCHING_UP if self.is_catching_up else NO_MAJORITY
 
     def commit(self, turn: Turn, view: View, pages: PageMap, count: int) -> Commit:
@@ -173,7 +173,7 @@ class Writer:
     # The way into the log.
 
     def send(self, propose: Callable[[bytes], bool]) -> None:
-        """Propose one entry at a time, for ever. `propose` returns whether it was committed."""
+        """Propose one entry at a time, forever. `propose` returns whether it was committed."""
         while True:
             with self._lock:
                 while (entry := self.next_entry()) is None:
@@ -184,8 +184,8 @@ class Writer:
     def next_entry(self) -> bytes | None:
         """Return what this server has to propose now. The caller holds the lock.
 
-        Each entry is made from the current state. So what is lost is sent again, and needs no
-        session: the machine ignores a repetition.
+        Each entry is made from the current state. A lost entry is therefore resent, and needs no
+        session: the machine ignores duplicates.
         """
         self._log_long_turn()
         steps = [*self._repair_steps(), *self._write_steps(), *self._queue_steps()]

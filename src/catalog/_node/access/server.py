@@ -1,7 +1,7 @@
 """Server-side access control tasks, other than checking calls.
 
 The first server whose settings enable access control writes them to the log; later settings change
-nothing. Each server creates its configured management token if that is missing. The leader deletes
+nothing. Each server creates its configured management token if it is missing. The leader deletes
 expired tokens, or in a secondary data centre copies the rows of the primary one.
 """
 

@@ -72,7 +72,7 @@ class AntiEntropy:
         return self._indexes.get(key, self.index)
 
     def write_soon(self) -> None:
-        """Write the registrations that have changed, without waiting for that."""
+        """Start writing the changed registrations, without waiting for completion."""
         self._wakeup.set()
 
     def compare_soon(self) -> None:

@@ -47,7 +47,7 @@ class Checked(Protocol):
         """Take the result of a check."""
 
     async def look(self, node: str, check_id: str, options: ReadOptions) -> Reply[NodeView | None]:
-        """Read the node that an alias check stands for."""
+        """Read the node that an alias check mirrors."""
 
 
 class CheckRunner:

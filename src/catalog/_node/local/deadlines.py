@@ -13,7 +13,7 @@ from attrs import Factory, define
 class Deadlines:
     """Deadlines by key, the soonest first.
 
-    Postponing a deadline costs nothing: the heap keeps the earlier time until that has come. Call
+    Postponing a deadline costs nothing: the heap keeps the earlier time until it is reached. Call
     `add` for a deadline that is new, or earlier than before.
     """
 

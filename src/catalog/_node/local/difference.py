@@ -44,12 +44,12 @@ def stored_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
 def difference(
     local: LocalState, stored: Mapping[str, Stored], *, outputs: bool = True
 ) -> list[str]:
-    """Return the sorted keys of the registrations that the catalog lacks, or should not have so.
+    """Return the sorted keys of the registrations that differ from the catalog.
 
     Args:
         local: the agent's registrations.
         stored: the registrations in the catalog.
-        outputs: false to ignore checks of which only the output differs, except for the first
+        outputs: false to ignore checks that differ only in their output, except for the first
             output, which explains why the service is not healthy yet. Outputs change often and
             matter little.
 

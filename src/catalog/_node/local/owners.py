@@ -155,7 +155,7 @@ class Owners:
         return displaced
 
     def vacate(self, key: str, reason: str | None) -> None:
-        """Make a service critical for this reason; `None` undoes that."""
+        """Make a service critical for this reason; `None` clears the reason."""
         if reason is not None:
             text = "%(service)s is critical: %(reason)s"
             log_event(WARNING, "owner_lost", text, service=key, reason=reason)

@@ -322,7 +322,7 @@ class LocalState:
         self._note_change(service_id)
 
     def vacate(self, service_id: str, reason: str | None) -> None:
-        """Make a service critical that no longer listens at its address; `None`: undo that."""
+        """Mark a service critical that no longer listens at its address; `None` clears this."""
         found, check_id = self._registered(service_id), SERVICE_VACATED + service_id
         if reason is not None:
             found.vacated = CheckState(check_id, Status.CRITICAL, reason, "Service Process")
@@ -491,7 +491,7 @@ class LocalState:
             self.maintain(NODE, self._maintained.pop(NODE))
 
     def forget_results(self) -> None:
-        """Let new checks begin without the results from before the restart."""
+        """Discard the results from before the restart, so that new checks do not inherit them."""
         self._results = {}
 
     @property

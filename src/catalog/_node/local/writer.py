@@ -78,7 +78,7 @@ class NodeWriter:
         return await self.servers().do(Services.register_agent, self._local.node)
 
     async def write(self, key: str) -> int:
-        """Give the catalog a registration as it is now, or remove it there; return the index."""
+        """Write a registration's current state to the catalog, or remove it; return the index."""
         known = self._local.in_raft(key)
         try:
             index = await self._write_as(known.token if known else AGENT, key)

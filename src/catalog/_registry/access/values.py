@@ -1,7 +1,8 @@
 """Tokens, policies and roles.
 
 A token is what a caller presents. It has policies, directly and through its roles. An identity
-stands for the usual policy of a service or a node. The authorizer decides with these values.
+is shorthand for the standard policy of a service or a node. The authorizer decides with these
+values.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ def on_digested(state: State, event: Digested) -> None:
 
 
 def exchange_if_due(state: State) -> None:
-    """On the leader: send the digests of the jury to the followers, who answer with theirs."""
+    """On the leader: send the digests of the jury to the followers, which respond with theirs."""
     comparison, timeout = state.comparison, state.config.election_timeout
     if not (comparison.own or comparison.code) or state.now < comparison.next_exchange:
         return

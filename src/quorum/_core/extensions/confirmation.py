@@ -69,7 +69,7 @@ def send_round(state: State) -> None:
 
 
 def on_confirm_leader(state: State, sender: NodeId, message: ConfirmLeader) -> None:
-    """Answer a request of our own term. A leader never confirms another one."""
+    """Answer a request from the current term. A leader never confirms another one."""
     if not state.is_leader:
         state.send(sender, ConfirmReply(message.term, message.round))
         transfer.note_leader(state, sender)
@@ -78,7 +78,7 @@ def on_confirm_leader(state: State, sender: NodeId, message: ConfirmLeader) -> N
 def on_confirm_reply(
     state: State, sender: NodeId, reply: ConfirmReply, server_id: ServerId
 ) -> None:
-    """Count a reply of our own term, if it comes from the expected disk (`identity`, rule 2)."""
+    """Count a reply from the current term, if it comes from the expected disk (`identity`, rule 2)."""
     peer = state.peers.get(sender)
     if peer is None or peer.server_id != server_id:
         return

@@ -99,7 +99,7 @@ class ServerChoice:
         return inf if self._is_dialling else self._failed_at + pause
 
     def dial(self) -> Dial:
-        """Begin to dial all known servers."""
+        """Start dialling all known servers."""
         self._is_dialling = True
         self._address_problem = self._cluster.refresh()
         self._dialler.update(self._cluster.names)
@@ -108,7 +108,7 @@ class ServerChoice:
         return Dial(self._dialler)
 
     def move(self, greeting: Greeting, now: float) -> Dial | None:
-        """Begin to dial the leader, if the server with this greeting names another one."""
+        """Start dialling the leader, if the server with this greeting names another one."""
         if greeting.leader == greeting.server or self._is_moving:
             return None
         if now >= self._moved_at + MOVE_SECONDS:
@@ -127,7 +127,7 @@ class ServerChoice:
             self._is_dialling, self._dial_errors = False, errors
 
     def avoid(self, server: Address) -> None:
-        """Let the next dial try all other servers before this one."""
+        """Make the next dial try all other servers before this one."""
         self._to_avoid = [*(other for other in self._to_avoid if other != server), server]
 
     def note_failure(self, server: Address | None, why: str, now: float) -> None:

@@ -211,7 +211,7 @@ class ClientCore:
                 self._take_reply(request, connection, reply, now)
 
     def disconnected(self, connection: ClientConnection, why: str, now: float) -> None:
-        """Repeat the requests of a connection that has broken."""
+        """Retry the requests that were pending on a broken connection."""
         if connection in self._connections:
             if connection is self._current:
                 self._choice.note_failure(connection.server, why, now)
@@ -220,7 +220,7 @@ class ClientCore:
             self._hang_up(connection)
 
     def step(self, now: float) -> list[ClientEffect]:
-        """Do what is due, and return the effects of that and of all earlier events."""
+        """Run any due work; return its effects and the effects of all earlier events."""
         if not self.is_closed:
             if now >= self.deadline:
                 self._run_timers(now)

@@ -87,7 +87,7 @@ class View:
         return self.cluster_id == cluster_id
 
     def tell_again(self) -> None:
-        """Let the next request fail too, because the error has not reached the application."""
+        """Make the next request fail too, because the error has not reached the application."""
         self.cluster_id = "an earlier cluster"
 
 

@@ -83,7 +83,7 @@ class Scheduler:
                 await self._running.acquire()
 
     async def leave(self) -> None:
-        """Say that this worker no longer has the job. If that fails, the next vote shows it."""
+        """Report that this worker no longer has the job. If that fails, the next vote shows it."""
         with suppress(QuorumError, TypeError, ValueError):
             await self._send(RETRY_SECONDS, Schedules.remove_worker, self.worker.id)
 

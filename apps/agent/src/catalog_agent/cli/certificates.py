@@ -55,7 +55,7 @@ def create_authority(directory: Path, days: int) -> None:
 def create_certificate(
     directory: Path, name: str, role: str, *, datacenter: str, hosts: tuple[str, ...], days: int
 ) -> None:
-    """Write `NAME.pem`, signed by the authority in the directory, and `NAME.key`."""
+    """Write `NAME.key`, and `NAME.pem` signed by the certificate authority in the directory."""
     if not (directory / "ca.key").exists():
         raise ValueError(
             f"{directory.resolve()} has no ca.key: name the authority's --directory, or create an "

@@ -79,7 +79,7 @@ class Settings:
     https: str | None = field(default=None, kw_only=True)
     """`host:port` for the HTTP API with TLS; `[http_settings]` names the certificates."""
     ui: bool = field(default=False, kw_only=True)
-    """Serve the web page at `/ui/` of the HTTP API."""
+    """Serve the web UI at `/ui/` on the HTTP port."""
     dns: str | None = None
     """`host:port` for DNS (UDP and TCP), usually `127.0.0.1:8600`."""
     leave_on_terminate: bool | None = field(default=None, kw_only=True)

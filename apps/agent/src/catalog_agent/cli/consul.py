@@ -119,7 +119,7 @@ class Consul:
         """The items that should have been copied, and were not."""
 
     def omit(self, kind: str, name: str, why: str) -> None:
-        """Add to `omitted`."""
+        """Record that an item was left out, and why."""
         self.omitted.append(Omission(kind, name, why))
 
     def fail(self, kind: str, name: str, why: str) -> None:

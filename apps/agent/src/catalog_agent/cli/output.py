@@ -44,7 +44,7 @@ class Table:
 
 
 def say(line: str = "") -> None:
-    """Print one line on standard output, at once: the reader may be a pipe."""
+    """Print one line to standard output and flush it, because the reader may be a pipe."""
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 

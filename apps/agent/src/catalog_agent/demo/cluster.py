@@ -33,7 +33,7 @@ class AgentProcess:
     arguments: tuple[str, ...]
     child: Child | None = None
     http: str = ""
-    """The address of its web page."""
+    """The address of its web UI."""
 
     @property
     def alive(self) -> bool:

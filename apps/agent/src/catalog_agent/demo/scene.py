@@ -113,7 +113,7 @@ class Scene:
 
     began: float = field(factory=trio.current_time)
     page: str = ""
-    """The address of the web page, or how to install it."""
+    """The address of the web UI, or how to install it."""
     agent: str = ""
     """The address of an agent that runs until the end."""
     staying: bool = False
@@ -152,7 +152,7 @@ class Scene:
         self.timeline.append(Moment(self.elapsed, text, kind))
 
     def stay(self) -> None:
-        """Say that the cluster keeps running, and how to look at it."""
+        """Announce that the cluster keeps running, and how to inspect it."""
         self.staying = True
         self.tell("the cluster keeps running until Ctrl-C; what is down stays down", "good")
         self.tell(f"in another terminal: catalog top --agent {self.agent}")

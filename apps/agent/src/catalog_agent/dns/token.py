@@ -17,7 +17,7 @@ def for_dns(agent: Agent) -> Catalog:
 
 
 class DnsAccess:
-    """An `AgentAccess` with the agent's present DNS token. It logs once if that hides names."""
+    """An `AgentAccess` with the agent's current DNS token. It logs once if that hides names."""
 
     is_remote = False
 

@@ -207,7 +207,7 @@ def _names(resolved: ResolvedToken) -> dict[str, str]:
 
 
 async def replication(call: HttpRequest) -> Response:
-    """Say how far this data centre has copied the tokens of the primary one."""
+    """Report the status of token replication from the primary data centre."""
     await call.catalog.read(Tokens.resolve)  # fails if access control is disabled
     return call.json(replication_json(await call.catalog.call(AccessServer.replication)))
 
@@ -246,7 +246,7 @@ def _question(fields: Fields) -> tuple[str, Access, str]:
 
 
 async def set_agent_token(call: HttpRequest) -> Response:
-    """Give the agent a token of its own."""
+    """Set one of the agent's own tokens."""
     name = call.part("kind", missing="Missing token name")
     kind = AGENT_TOKENS.get(name)
     if kind is None:

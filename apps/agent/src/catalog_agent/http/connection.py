@@ -93,7 +93,7 @@ class DirectStream(trio.abc.Stream):
         self.close()
 
     def close(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         if self.socket.fileno() >= 0:
             trio.lowlevel.notify_closing(self.socket)
             self.socket.close()

@@ -28,7 +28,7 @@ class Site:
     """The value of `policy` unless `catalog` is an agent whose cluster has access control."""
     random: Random = field(factory=Random)
     ui: bool = False
-    """True if the web page is served."""
+    """True if the web UI is served."""
     dns_domain: str = "consul"
     dns_address: tuple[str, int] | None = None
     """The host and port of the DNS interface, if there is one."""
@@ -36,7 +36,7 @@ class Site:
 
     @property
     def policy(self) -> str:
-        """The cluster's present default policy; every response has it as a header."""
+        """The cluster's current default policy; every response has it as a header."""
         if isinstance(self.catalog, Agent):
             enforcement = self.catalog.node.access.enforcement.value
             if enforcement.enabled:
@@ -118,7 +118,7 @@ class HttpRequest:
         return parse_bool(text, what=name) if text else name in self.params
 
     def json(self, value: Any, *, headers: Headers | None = None, status: int = 200) -> Response:
-        """Return a value as JSON, formatted for people if the client asked for that."""
+        """Return a value as JSON, pretty-printed if the client requested it."""
         return json_response(value, headers=headers, status=status, pretty=self.options.pretty)
 
 

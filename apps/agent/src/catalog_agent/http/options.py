@@ -58,7 +58,7 @@ class Options:
 
 
 def read_options(query: Mapping[str, Sequence[str]], headers: Mapping[str, str]) -> Options:
-    """Return the options of a request; of a repeated parameter the last value counts.
+    """Return a request's options; if a parameter is repeated, the last value wins.
 
     Raises:
         ValueError: an option is not valid, contradicts another one, or is not supported.

@@ -90,7 +90,7 @@ async def execute(call: HttpRequest) -> Response:
 
 
 async def explain(call: HttpRequest) -> Response:
-    """Return the query that a name stands for, with its template filled in."""
+    """Return the query that a name refers to, with its template filled in."""
     query, headers = await read(call, Queries.explain, call.name("query", missing=MISSING))
     if query is None:
         raise HttpError(404, "Query not found")

@@ -118,8 +118,8 @@ class LockReserves:
     of a machine have the same address, so the limit for each client does not protect them either.
     Only a request that has succeeded earns a reserve, so a flood cannot pose as a lock's holder.
 
-    A reserve is revoked when the responses no longer show a lock. No time could tell that, because
-    a session without a TTL holds its locks in silence.
+    A reserve is revoked when the responses no longer show a lock. A timeout would not work, because
+    a session without a TTL holds its locks without sending requests.
     """
 
     def __init__(self) -> None:

@@ -91,7 +91,7 @@ def json_response(
 async def in_steps(
     objects: Iterable[Any], passes: Callable[[Any], bool] | None, take: Callable[[list[Any]], None]
 ) -> None:
-    """Give the objects that pass a filter to `take`, and let other tasks run in between."""
+    """Pass the objects that match a filter to `take`, yielding to other tasks in between."""
     rest = iter(objects)
     while step := list(islice(rest, OBJECTS_PER_STEP)):
         if passed := step if passes is None else list(filter(passes, step)):

@@ -122,7 +122,7 @@ async def serve_http(
     Args:
         app: see `build_app`.
         bind: `host:port`, `https://host:port`, or `unix:///path/to/socket`.
-        more: further addresses. The limits apply to all addresses together.
+        more: additional addresses. The limits apply to all addresses together.
         settings: limits, certificates, and the permissions of a socket.
         task_status: is started with the first address: host and port, or a socket's path and 0.
 

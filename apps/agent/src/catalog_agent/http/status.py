@@ -25,7 +25,7 @@ async def ready(call: HttpRequest) -> Response:
 
 
 async def leader_address(call: HttpRequest) -> str:
-    """Return `host:port` of the leader; empty: there is no leader, or no server answers."""
+    """Return the leader's `host:port`, or "" if there is no leader or no server responds."""
     return next((peer.address for peer in await _peers(call) if peer.leader), "")
 
 

@@ -122,7 +122,7 @@ SERVICE_FIELDS: Final = {
 
 
 def service(one: Service, *, agent: bool = False) -> Json:
-    """Return a service without what is empty; `agent`: it is registered with an agent."""
+    """Return a service without its empty fields; `agent` is true if an agent registered it."""
     found: Json = {"Kind": one.kind} if one.kind else {}
     found |= {
         "ID": one.id,

@@ -1,4 +1,4 @@
-"""Loads the extension at start-up, for a program that imports only pysqlite3 or sqlean."""
+"""Loads the extension at startup, for a program that imports only pysqlite3 or sqlean."""
 
 import sys
 from importlib import import_module

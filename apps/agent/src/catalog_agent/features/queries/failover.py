@@ -76,8 +76,8 @@ class QueryExecution:
                 the reply is `None`.
             options: the read options, whose consistency mode applies in every data centre.
             near: a node that overrides the query's own `near`.
-            address: the address of the node that `_ip` stands for.
-            agent: the node that `_agent` stands for; by default the agent that answers.
+            address: the address of the node that `_ip` refers to.
+            agent: the node that `_agent` refers to; by default the agent that answers.
             forward: false if an agent has already forwarded the call.
 
         Raises:
