@@ -350,7 +350,7 @@ def is_uwsgi_master() -> bool:
 
 
 def acquire(lock: Lock, seconds: float) -> bool:
-    """Wait at most this long for a lock, and return whether it was acquired. Ctrl-C interrupts the wait.
+    """Wait at most this long for a lock; return whether it was acquired. Ctrl-C interrupts.
 
     On Windows a signal does not wake a thread that waits for a lock, so it waits in short steps.
     """

@@ -273,7 +273,7 @@ class Connections:
         raise Unreachable("; ".join(map(reason_of, errors)) or why) from cause
 
     async def wait_end(self, address: Address) -> None:
-        """Wait until the connection to this address has closed; return immediately if there is none."""
+        """Wait until the connection to this address, if any, has closed."""
         if (connection := self._open.get(address)) is not None:
             await connection.ended.wait()
 

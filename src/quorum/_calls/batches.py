@@ -198,7 +198,7 @@ class CallBatch:
         return trio.current_time() - self.began
 
     def requests(self) -> list[bytes]:
-        """Return the calls for the next attempt. `GAP` holds the place of each call that has finished."""
+        """Return the calls for the next attempt, with `GAP` in place of each finished call."""
         return [GAP if call.is_over else call.request for call in self.calls]
 
     def settle(self, answers: Iterable[Any]) -> None:

@@ -73,7 +73,7 @@ def tls_of(options: Namespace) -> BaseTls | None:
 
 
 def journal_directory(data_directory: str) -> Path:
-    """Return where a server has its journal. A `catalog` server keeps the journal in the subdirectory `raft`."""
+    """Return a server's journal directory; `catalog` servers use the subdirectory `raft`."""
     folder = Path(data_directory, "raft")
     # Unlike `Path.is_dir`, this leaves it to the command to report a lack of permissions.
     return folder if isdir(folder) else folder.parent  # noqa: PTH112

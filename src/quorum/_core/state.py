@@ -376,7 +376,7 @@ class State:
         self.mail.append((Send(to, reply), durable))
 
     def append(self, kind: Kind, payloads: tuple[bytes, ...]) -> Index:
-        """Append entries with the current term and time; return the index of the first. Leaders only.
+        """Append entries with the current term and time; return the first index. Leaders only.
 
         "Leader Append-Only: a leader never overwrites or deletes entries in its log" (Figure 3).
         """

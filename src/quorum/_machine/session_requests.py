@@ -69,7 +69,7 @@ def command_request(session: int, sequence: int, below: int, command: bytes) -> 
 
 
 def close_request(session: int) -> bytes:
-    """Encode a request to close a session. Its result is None, even if the session no longer exists."""
+    """Encode a request to close a session. Its result is None, even if the session is gone."""
     return _header(Request.CLOSE, session, 0, 0)
 
 

@@ -90,7 +90,7 @@ class FullDisk:
             await trio.sleep(config.heartbeat)  # the core orders the trim in the loop's next turn
 
     async def run(self, folder: Path | None, hand_over: Callable[[], Awaitable[None]]) -> None:
-        """Accept commands again whenever a snapshot fits. `folder` is on the disk, if that is a real one."""
+        """Accept commands again once a snapshot fits. `folder` locates the real disk, if any."""
         while True:
             await self._ran_out.wait()
             with trio.move_on_after(RETRY_SECONDS):

@@ -58,7 +58,7 @@ class SnapshotSchedule:
         self._replay_seconds, self._began = 0.0, trio.current_time()
 
     def ended(self, *, is_saved: bool) -> None:
-        """Note that the snapshot has finished. The core itself retries a snapshot that was not saved."""
+        """Note that the snapshot has finished. If it was not saved, the core retries it."""
         if is_saved and self._began is not None:
             self._snapshot_seconds = trio.current_time() - self._began
         self._began, self._is_requested = None, False

@@ -62,7 +62,7 @@ class TolerantForm:
         """Returns the conversions for the annotation of a part."""
 
     def plain(self, value: Any) -> Any:
-        """Convert a value to types that CBOR supports. The caller checks that it survives a round trip."""
+        """Convert a value to types that CBOR supports. The caller checks the round trip."""
         return self.hooks_of(self._annotation).plain(value)
 
     def typed(self, plain: Any) -> Any:

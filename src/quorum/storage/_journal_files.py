@@ -311,7 +311,7 @@ class JournalFiles:
         return SnapshotFile(source, found.start, found.size)
 
     def check(self) -> Recovered:
-        """Check for corruption, including in the active snapshot, and return the state. Change nothing."""
+        """Check the journal and active snapshot for corruption, read-only; return the state."""
         _, recovered = self._read()
         if recovered.mark.index > 0 and self.has_snapshot(recovered.mark):  # see `accepts_copy`
             self.open_snapshot(recovered.mark).close()

@@ -289,7 +289,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         return opened.result()
 
     async def close(self) -> None:
-        """Stop what `open` started, and raise its error if it failed. Further calls have no effect."""
+        """Stop what `open` started, and raise its error if it failed. Idempotent."""
         if self._holder is None:
             raise RuntimeError("`close` belongs to `open`: leave the `async with` block instead")
         # It was cancelled with its loop, as at the end of `asyncio.run`.

@@ -199,7 +199,7 @@ class Dialler:
         self._pauses = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
 
     def race(self, now: float, wake: Callable[[], object]) -> Race:
-        """Begin a race. `wake` is called when a lookup completes, in the thread that completes it."""
+        """Begin a race. `wake` is called after each lookup, in the thread that completes it."""
         return Race(self, list(self._servers), now, wake)
 
     def note_success(self, attempt: Attempt) -> None:

@@ -142,7 +142,7 @@ class Run:
         await self._cancel_all()
 
     async def finish(self, *, patience: float) -> None:
-        """Start no more workloads, and cancel those that have not finished after this many seconds."""
+        """Start no more workloads, and cancel any still running after this many seconds."""
         self._is_ending, repeating = True, self._repeating
         with trio.move_on_after(patience):
             while self._working:  # noqa: ASYNC110 - in virtual time

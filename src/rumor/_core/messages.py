@@ -387,7 +387,7 @@ class Compare:
 
 @frozen
 class Push:
-    """Request: store the enclosed records, and send back the requested records. Reply: the records that were requested."""
+    """Request: store the enclosed records. Reply: the records that the sender asked for."""
 
     peers: tuple[Peer, ...]
     wanted: tuple[Name, ...] | None = ()

@@ -16,7 +16,7 @@ class PendingCall:
     _count: int | None = None
 
     def complete(self, count: int | None) -> None:
-        """Complete the call; ``None`` means that the agent was closed. Only the first result counts."""
+        """Complete the call; ``None`` means the agent was closed. Only the first result counts."""
         if not self._done.is_set():
             self._count = count
             self._done.set()

@@ -31,7 +31,7 @@ async def read_rows(  # noqa: PLR0917
     after: int = 0,
     wait: float = 0,
 ) -> tuple[list[Any], int]:
-    """Return the rows with their checksum. Wait up to `wait` seconds while that is `after`."""
+    """Return the rows and their checksum, waiting up to `wait` seconds while it equals `after`."""
     rows = await catalog.look(TableListing.rows, name, field, value)
     results = catalog.watch(TableListing.rows, name, field, value)
     with trio.move_on_after(wait):

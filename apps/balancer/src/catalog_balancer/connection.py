@@ -217,7 +217,7 @@ class Background:
         self._token = started.result()
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Call a function in the thread, unless the thread has exited. A signal handler may use this."""
+        """Call a function in the thread, if it is still running. Safe in a signal handler."""
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(function)
 

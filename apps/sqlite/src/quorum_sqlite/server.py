@@ -73,7 +73,7 @@ class LeaseClock(trio.abc.Clock):
 
 @asynccontextmanager
 async def open_database(settings: Settings, database: Path | None) -> AsyncIterator[quorum.Server]:
-    """Run a server, and answer the SQLite connections of this machine. Exit the process afterwards."""
+    """Run a server for this machine's SQLite connections. The process must exit afterwards."""
     assert isinstance(trio.lowlevel.current_clock(), LeaseClock), "leases need this clock"
     check_directory(settings.directory)
     settings.check_protection()

@@ -121,7 +121,7 @@ class Writer:
             self._update()
 
     def describe_holder(self) -> str:
-        """Explain why a writer has to wait. This takes no lock, which a large commit holds for long."""
+        """Explain why a writer must wait. Avoids the lock, which a large commit may be holding."""
         if (turn := self._turn) is not None:
             return f"Another transaction is writing, in {turn.owner} on this machine."
         (server,) = self.machine.state.queue[:1] or [""]

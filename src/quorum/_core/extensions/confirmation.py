@@ -78,7 +78,7 @@ def on_confirm_leader(state: State, sender: NodeId, message: ConfirmLeader) -> N
 def on_confirm_reply(
     state: State, sender: NodeId, reply: ConfirmReply, server_id: ServerId
 ) -> None:
-    """Count a reply from the current term, if it comes from the expected disk (`identity`, rule 2)."""
+    """Count a current-term reply, if it comes from the expected disk (`identity`, rule 2)."""
     peer = state.peers.get(sender)
     if peer is None or peer.server_id != server_id:
         return

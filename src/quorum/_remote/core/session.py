@@ -54,7 +54,7 @@ class SessionWindow:
         self._in_flight.pop(number, None)
 
     def note_answer(self, asked_at: float) -> None:
-        """Note an response, which proves that the session was open when its request was sent."""
+        """Note a response, which proves that the session was open when its request was sent."""
         self._last_contact = max(self._last_contact, asked_at)
 
     def header(self, number: int) -> bytes:

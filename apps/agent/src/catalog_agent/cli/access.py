@@ -71,7 +71,7 @@ class Grants:
     description: str = ""
 
     def identities(self, before: tuple[Identity, ...] = ()) -> tuple[Identity, ...]:
-        """Return the identities. Identities in `before` keep their data centres, which no flag can set."""
+        """Return the identities, keeping their data centres from `before`; no flag sets them."""
         found: list[Identity] = []
         for kind, names in (("service", self.service), ("node", self.node)):
             for name in names:
