@@ -1,4 +1,4 @@
-"""Agents as processes, and a real Chromium: for the benchmark and the tests of the web page."""
+"""Runs agent processes and a real Chromium, to benchmark and test the web UI."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PATIENCE_SECONDS: Final = 60.0
 
 
 class PageAgent:
-    """A `catalog agent` process that serves the web page; `settings` are lines of its file."""
+    """A `catalog agent` process that serves the web UI; `settings` are lines of its file."""
 
     def __init__(self, directory: Path, name: str, settings: str) -> None:
         port, http = free_ports(2)

@@ -72,8 +72,8 @@ class History:
     async def put(self, client: str, key: Hashable, value: Hashable, call: Awaitable[T]) -> T:
         """Await the call, which puts this value.
 
-        Until it returns, and for ever if it raises, its outcome is unknown: an error that says that
-        nothing was written may speak of the last attempt only.
+        Until it returns, and forever if it raises, its outcome is unknown: an error that says that
+        nothing was written may refer only to the last attempt.
         """
         access = Access(client, key, value, True, next(self._order), trio.current_time())
         accesses = self.accesses.setdefault(key, [])
@@ -83,7 +83,7 @@ class History:
         return result
 
     async def get(self, client: str, key: Hashable, call: Awaitable[T]) -> T:
-        """Await the call, which gets the present value."""
+        """Await the call, which gets the current value."""
         invoked, invoked_at = next(self._order), trio.current_time()
         value = await call
         access = Access(client, key, value, False, invoked, invoked_at)

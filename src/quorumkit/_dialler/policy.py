@@ -6,8 +6,8 @@ because a frozen process, or a load balancer without a backend, still accepts co
 tries each address once, and ends with the first attempt that succeeds.
 
 A lookup does not count against an attempt's timeout, and continues after its race has finished. The
-last good answer is cached, so a slow name server delays only the first connection to a server, and
-later connections work even while the name server is down.
+last good response is cached, so a slow name server delays only the first connection to a server,
+and later connections work even while the name server is down.
 """
 
 from __future__ import annotations
@@ -161,12 +161,12 @@ class Dialler:
 
     @property
     def problems(self) -> str:
-        """The failures since the last connection, as text; also while a race is under way."""
+        """The failures since the last connection, as text; available even during a race."""
         servers = sorted(self._servers, key=lambda server: server.address)
         return "; ".join(text for server in servers for text in server.describe())
 
     def update(self, servers: Iterable[Address]) -> None:
-        """Replace the servers. Those that stay keep their order, and new ones come after them."""
+        """Replace the servers. Remaining servers keep their order, and new ones come after them."""
         wanted, known = dict.fromkeys(servers), self.servers
         new = [address for address in wanted if address not in known]
         self._random.shuffle(new)
@@ -199,11 +199,11 @@ class Dialler:
         self._pauses = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
 
     def race(self, now: float, wake: Callable[[], object]) -> Race:
-        """Begin a race. `wake` is called when a lookup ends, in the thread that ends it."""
+        """Begin a race. `wake` is called after each lookup, in the thread that completes it."""
         return Race(self, list(self._servers), now, wake)
 
     def note_success(self, attempt: Attempt) -> None:
-        """Let the next race begin with the address that has answered."""
+        """Make the next race begin with the address that has answered."""
         self.prefer(attempt.server)
         for server in self._servers:
             server.problems.clear()
@@ -214,8 +214,8 @@ class Dialler:
 class Race:
     """One try at each address of each server, until the driver has a connection.
 
-    The driver starts `lookups`. It then calls `advance` at once, at `deadline`, and whenever an
-    attempt or a lookup has ended. At the end it cancels the attempts, but not the lookups.
+    The driver starts `lookups`. It then calls `advance` immediately, at `deadline`, and whenever an
+    attempt or a lookup has finished. At the end it cancels the attempts, but not the lookups.
     """
 
     def __init__(

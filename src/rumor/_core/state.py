@@ -53,7 +53,7 @@ Contact: TypeAlias = tuple[Address, Name | None]
 class Due(IntEnum):
     """The kinds of timers. A timer's key is a pair of its kind and a name or a number.
 
-    The kinds are numbers because they are hashed often, and texts are slower to hash.
+    The kinds are numbers because they are hashed often, and strings are slower to hash.
     """
 
     PROBE = auto()  # the protocol period ends
@@ -376,7 +376,7 @@ class State:
         self.ihaves.remove(key)
 
     def shorten_suspicion(self, name: Name) -> None:
-        """Let a suspicion last for the shortest time, as if it had been confirmed often enough."""
+        """Cut a suspicion to the minimum timeout, as if it had enough confirmations."""
         suspicion = self.suspicions.get(name)
         if suspicion is not None:
             suspicion.shorten()
@@ -388,7 +388,7 @@ class State:
             self.send(peer.address, Gossip(), recipient=peer.name)
 
     def gossip_round(self) -> None:
-        """Gossip with some random members, and with one that died lately, so that it can refute."""
+        """Gossip with random members, and with a recently dead one so that it can refute."""
         self.gossip()
         dead = self.members.died_since(self.now - self.config.tuning.gossip_to_dead)
         if dead:
@@ -398,7 +398,7 @@ class State:
     def flush(self) -> list[Effect]:
         """Return the effects of this step, with gossip items in each datagram.
 
-        New items are sent to some members at once, and to some more soon after: the first round
+        New items are sent to some members immediately, and to some more soon after: the first round
         leaves out about one member in twenty, which would wait for a whole interval.
 
         Random choices alone leave out a member for good now and then. So each member also sends new

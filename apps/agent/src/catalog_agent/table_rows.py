@@ -31,7 +31,7 @@ async def read_rows(  # noqa: PLR0917
     after: int = 0,
     wait: float = 0,
 ) -> tuple[list[Any], int]:
-    """Return the rows with their checksum. Wait up to `wait` seconds while that is `after`."""
+    """Return the rows and their checksum, waiting up to `wait` seconds while it equals `after`."""
     rows = await catalog.look(TableListing.rows, name, field, value)
     results = catalog.watch(TableListing.rows, name, field, value)
     with trio.move_on_after(wait):
@@ -49,7 +49,7 @@ def _checksum(rows: Mapping[str, bytes]) -> int:
 
 
 def for_json(value: Any) -> Any:
-    """Convert the types of CBOR that JSON lacks: bytes become Base64, and the others texts."""
+    """Convert CBOR types that JSON lacks: bytes to Base64, and the rest to strings."""
     match value:
         case float() if not isfinite(value):
             return str(value)

@@ -21,7 +21,7 @@ UNAVAILABLE: Final = frozenset({502, 503, 504})
 
 
 class Exchange(Pick):
-    """One HTTP request with its attempts. The last attempt lasts until its body has ended."""
+    """One HTTP request with its attempts. The last attempt lasts until its body is complete."""
 
     def __init__(
         self,
@@ -55,17 +55,18 @@ class Exchange(Pick):
         return self.is_repeatable and has_attempt and self._usable == 1
 
     def retry_error(self, error: Exception, *, sent: bool, may_be_upload: bool = False) -> bool:
-        """Record that the instance gave no answer; return whether to try another one.
+        """Record that the instance gave no response; return whether to try another one.
 
         `may_be_upload` is true if the library raises the same error when the caller's own stream
-        fails. With such a body it counts like status 500, which never ejects an instance at once.
+        fails. With such a body it counts like status 500, which never ejects an instance
+        immediately.
         """
         is_unclear = may_be_upload and sent and not self._in_memory
         failure = describe(error) if is_unclear else error
         return self.retry(failure, safe=self.is_repeatable or not sent)
 
     def retry_status(self, status: int) -> bool:
-        """Return whether to try another instance. If not, call `end` when the body has ended."""
+        """Return whether to try another instance. If not, call `end` when the body is complete."""
         if status in UNAVAILABLE and self.is_repeatable:
             return self.retry(f"status {status}", safe=True)
         self._status = status
@@ -100,7 +101,7 @@ class Exchange(Pick):
 class Connections(Generic[T]):
     """An adapter's connections by instance. They are closed when the instance has left and is idle.
 
-    Each name has connections of its own, because a TLS connection has proved only one name.
+    Each name has its own connections, because a TLS connection is verified for only one name.
     """
 
     def __init__(self, make: Callable[[], T], close: Callable[[T], None]) -> None:

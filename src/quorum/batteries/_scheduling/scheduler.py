@@ -72,18 +72,18 @@ class Scheduler:
 
     @property
     def is_shutting_down(self) -> bool:
-        """True if another block of this process is ending, or has just ended."""
+        """True if another block of this process is exiting or has just exited."""
         return trio.current_time() < self.shutdown[1]
 
     async def stop(self, since: float) -> None:
-        """Claim no further run, and wait for the present one until its grace period ends."""
+        """Stop claiming runs, and wait for the current run until its grace period expires."""
         if not self._is_stopping:
             self._is_stopping = True
             with trio.move_on_at(since + self._settings.grace):
                 await self._running.acquire()
 
     async def leave(self) -> None:
-        """Say that this worker no longer has the job. If that fails, the next vote shows it."""
+        """Report that this worker no longer has the job. If that fails, the next vote shows it."""
         with suppress(QuorumError, TypeError, ValueError):
             await self._send(RETRY_SECONDS, Schedules.remove_worker, self.worker.id)
 
