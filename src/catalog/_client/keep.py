@@ -53,7 +53,8 @@ class KeptRow(Generic[Row]):
     """An ephemeral row held by this program, as yielded by `keep`."""
 
     def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
-        self.key, self._name = "", f"a row of {command.__qualname__}"
+        self.key = ""
+        self._name = f"a row of {command.__qualname__}"
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)
         self._start_lease(ttl=0.0, sent=-inf)
