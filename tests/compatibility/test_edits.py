@@ -10,7 +10,7 @@ back. Either the rows stay as they were acknowledged, or the server names what i
 import dataclasses
 import re
 from datetime import date
-from enum import Enum, Flag
+from enum import CONFORM, Enum, Flag
 from typing import Any, Literal, NamedTuple
 from uuid import uuid4
 
@@ -429,7 +429,17 @@ def test_a_declaration_that_names_no_field_is_refused():
         Replicated(former_fields(sum="totl")(counter(total=0))())
 
 
-def test_a_client_can_write_back_a_member_that_it_does_not_know():
+class OldMode(Flag, boundary=CONFORM):  # the default of Python 3.11.2
+    READ = 1
+
+
+NewMode = Flag("NewMode", "READ WRITE")
+
+
+@pytest.mark.parametrize(
+    ("old_type", "newer"), [(TWO.row, THREE.row("a", Three.sctp)), (OldMode, NewMode(3))]
+)
+def test_a_client_can_write_back_a_member_that_it_does_not_know(old_type, newer):
     """It has read the value from a newer release."""
 
     def keep(kind: Any) -> Any:
@@ -437,8 +447,7 @@ def test_a_client_can_write_back_a_member_that_it_does_not_know():
 
         return command_of(command(keep))
 
-    newer = THREE.row("a", Three.sctp)
-    server, client = keep(THREE.row), keep(TWO.row)
+    server, client = keep(type(newer)), keep(old_type)
     read = client.client_result(cbor2.dumps(server.plain_result(newer)))
     _, plain, schema = cbor2.loads(client.encode_request((), [read], {}))
     assert {"one": newer} == server.client_arguments(plain, schema)

@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from dataclasses import InitVar
 from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from decimal import Context, Decimal
-from enum import Enum, EnumType
+from enum import Enum, EnumType, Flag
 from fractions import Fraction
 from functools import cache, lru_cache
 from heapq import merge
@@ -358,11 +358,19 @@ def _choice(plain: Any, kind: Any) -> Any:
             if cbor2.dumps(CONVERTER.unstructure(member)) == cbor2.dumps(plain):
                 return member
     try:
-        return _CHOICES.structure(plain, kind)
+        return _known_choice(plain, kind)
     except (ValueError, KeyError, CattrsError) as error:
         if not _accepts_unknown_members.get():
             raise ValueError(f"{plain!r:.100} is no member of {kind}") from error
     return _unknown_member(kind, plain) if isinstance(kind, EnumType) else plain
+
+
+def _known_choice(plain: Any, kind: Any) -> Any:
+    member = _CHOICES.structure(plain, kind)
+    # Early releases of Python 3.11, such as Debian 12's, drop a flag's unknown bits silently.
+    if isinstance(member, Flag) and member.value != plain:
+        raise ValueError("the flag has unknown bits")
+    return member
 
 
 @cache
