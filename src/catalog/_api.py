@@ -48,12 +48,12 @@ from catalog._registry.services.values import Answer, NodeView, Service, View
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import Behaviour, SessionRecord
 from catalog._registry.standard import Registry
-from catalog._registry.steps import Step
-from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps
+from catalog._registry.steps import RegisterService, Step
+from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
 from catalog._rpc.connections import Connections
 from catalog._rpc.handshake import Handshake
 from catalog._servers.options import Consistency, ReadOptions
-from catalog.errors import ConfigError, PermissionDenied, TokenNotFound
+from catalog.errors import ConfigError, PermissionDenied, ProtocolError, TokenNotFound
 from catalog.limits import WAIT_SECONDS_MAX
 from quorumkit._net.addresses import address_list
 from quorumkit._system import require_trio
@@ -312,7 +312,7 @@ class Catalog(BaseCatalog):
             if all(step.reads_only for step in steps):
                 outcome = await self.read(Transactions.read, steps)
             else:
-                outcome = await self.do(Transactions.apply, steps)
+                outcome = await self._apply(steps)
         except TokenNotFound:
             raise
         except PermissionDenied:
@@ -321,6 +321,17 @@ class Catalog(BaseCatalog):
         if not outcome.ok:
             raise Aborted(outcome)
         return outcome
+
+    async def _apply(self, steps: tuple[Step, ...]) -> Outcome:
+        if any(isinstance(step, RegisterService) for step in steps):
+            try:
+                outcome = await self.do(Transactions.apply, steps, compact=True)
+            except ProtocolError as error:
+                if "compact" not in str(error):  # else a server of 0.6 has rejected the argument
+                    raise
+            else:
+                return expanded(outcome, steps) if outcome.ok else outcome
+        return await self.do(Transactions.apply, steps)
 
     # Sessions and locks.
 

@@ -93,6 +93,10 @@ NEWER_BACKUPS: Final = Behaviour(since=2)
 FILTERED_COLLECTIONS: Final = Behaviour(since=2)
 """In a command, `Caller.visible` filters any collection. Before, only a tuple, list or dict."""
 
+COMBINED_REGISTRATIONS: Final = Behaviour(since=2)
+"""A transaction writes a service together with its checks, so the history records one change. It
+also resolves its caller's token once, instead of after each step."""
+
 NEEDS_OF_HOLDS: Final = Behaviour(since=2)
 """The hold on a kept row stores the permissions of its command. Before, it stored none."""
 

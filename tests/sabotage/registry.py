@@ -29,7 +29,7 @@ from catalog._registry.services import tables
 from catalog._registry.services.part import Services
 from catalog._registry.sessions import part as sessions
 from catalog._registry.timers import Timers
-from catalog._registry.transactions import Transactions, _attempt
+from catalog._registry.transactions import Transactions, _Attempt
 from catalog._servers.copies import Copy
 from catalog._servers.options import Consistency
 from catalog._servers.servers import Results, Servers, nothing
@@ -142,7 +142,11 @@ def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
 @broken(named("registry/test_transactions.py::test_nothing_remains_of_a_transaction_that_fails"))
 def failed_transaction_not_undone(patch: pytest.MonkeyPatch) -> None:
     """A transaction reports the refusal of a step, and keeps the effects of the others."""
-    patch.setattr(Transactions, "_apply", lambda _, steps: _attempt(steps, calls.now().index))
+    patch.setattr(
+        Transactions,
+        "_apply",
+        lambda _, steps, **how: _Attempt(**how).run(steps, calls.now().index),
+    )
 
 
 @broken(named("servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]"))

@@ -30,6 +30,7 @@ from catalog._node.gossip_services.view import GossipView
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
 from catalog._node.reconciler import Reconciler
+from catalog._node.repeated_lookups import RepeatedLookups
 from catalog._node.route import HomeRoute
 from catalog._node.server import RunningServer
 from catalog._node.subscribers import Subscribers
@@ -130,6 +131,7 @@ class RunningNode:
         self.offers.add(*membership.offered, self.wan, self._home)
         self.offers.add(self.access.tokens, self.access_server)
         self.registrar: Registrar | None = None
+        self._repeated: RepeatedLookups | None = None
         self.lookups: Lookups | None = None
         """Like `registrar`, it exists only if the registry has the part for services."""
         if isinstance(getattr(registry, "services", None), Services):
@@ -139,6 +141,8 @@ class RunningNode:
         view = GossipView(self.config, self.gossip, self.agents, self.access.allows_gossip)
         self.access.enforcement.on_change.append(view.reconsider)
         self.lookups = Lookups(self.servers, view, self.agents, self.nursery)
+        if self.config.server:
+            self._repeated = RepeatedLookups(self.offers, self.access, self.servers, view)
         self.offers.add(Subscribers(self.lookups, self.access))
         registrar = self.registrar = Registrar(
             self.membership, self.own_servers, view, self._read_node, self.random
@@ -294,7 +298,7 @@ class RunningNode:
     async def _answer(self, call: AgentCall) -> Any:
         if self._is_distant(call.datacenter):
             return await self.wan.ask(call)
-        return await self.offers.answer(call)
+        return await (self._repeated or self.offers).answer(call)
 
     async def _answer_distant(self, call: AgentCall) -> Any:
         self.wan.check_arrival(call)

@@ -14,9 +14,12 @@ import quorum
 from catalog._callers import ANY_WRITE, WRITE, Need, needs
 from catalog._registry.calls import caller, now, registry
 from catalog._registry.keys.values import KeyValue
+from catalog._registry.registrations import Registration, grouped
+from catalog._registry.services.values import NodeView
 from catalog._registry.steps import Step, Value
 from catalog.errors import CatalogError, PermissionDenied, Refusal, Refused
 from catalog.limits import STEPS_MAX
+from quorumkit._behaviours import COMBINED_REGISTRATIONS
 
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change
 """The size limit for the keys that one transaction reads.
@@ -40,6 +43,9 @@ class StepOutcome:
     def ok(self) -> bool:
         """True if this step was not refused."""
         return not self.code
+
+
+_DONE: Final = StepOutcome()
 
 
 @frozen
@@ -104,10 +110,15 @@ class Transactions:
 
     @needs(_needs_to_apply)
     @quorum.command
-    def apply(self, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:
-        """Carry out all steps, or none. Without `values` a success has no parts: it is faster."""
+    def apply(
+        self, steps: tuple[Step, ...], *, values: bool = True, compact: bool = False
+    ) -> Outcome:
+        """Carry out all steps, or none. Without `values` a success has no parts: it is faster.
+
+        `compact` is for `Catalog.transact`: it omits the values that follow from the steps.
+        """
         try:
-            outcome = self._apply(steps)
+            outcome = self._apply(steps, values=values, compact=compact)
         except Aborted as aborted:
             return aborted.outcome
         return outcome if values else Outcome(outcome.index, ())
@@ -117,7 +128,7 @@ class Transactions:
         """Like `apply`, without a log entry, for steps that only read."""
         if not all(step.reads_only for step in steps):
             raise ValueError("a step of this transaction writes: use `Transactions.apply`")
-        return _attempt(steps, registry().indexes.latest())
+        return _Attempt().run(steps, registry().indexes.latest())
 
     @needs()
     def denials(self, steps: tuple[Step, ...]) -> Outcome:
@@ -132,28 +143,78 @@ class Transactions:
         return Outcome(0, tuple(parts))
 
     @quorum.command
-    def _apply(self, steps: tuple[Step, ...]) -> Outcome:
+    def _apply(
+        self, steps: tuple[Step, ...], *, values: bool = True, compact: bool = False
+    ) -> Outcome:
         """This is a command of its own, so that its exception undoes the steps."""
-        if not (outcome := _attempt(steps, now().index)).ok:
+        outcome = _Attempt(values=values, compact=compact).run(steps, now().index)
+        if not outcome.ok:
             raise Aborted(outcome)
         return outcome
 
 
-def _attempt(steps: tuple[Step, ...], index: int) -> Outcome:
-    """Try each step, also after a refusal, so that the caller learns of all problems."""
-    check_steps(steps)
-    parts, size, too_large = [], 0, f"a transaction returns at most {RESULT_BYTES_MAX} bytes"
-    for step in steps:
-        if size > RESULT_BYTES_MAX and step.reads_only:
-            parts.append(StepOutcome((), Refusal.TOO_LARGE.value, too_large))
-            continue
+class _Attempt:
+    """One run of a transaction. See `Transactions.apply` for the options."""
+
+    def __init__(self, *, values: bool = True, compact: bool = False) -> None:
+        self._values = values
+        self._caller = caller() if values and COMBINED_REGISTRATIONS.is_active() else None
+        # In a compact outcome, a hidden value would look like an omitted one.
+        compact = compact and self._caller is not None and self._caller.reads_all("node", "service")
+        self._combines = (compact or not values) and COMBINED_REGISTRATIONS.is_active()
+        self._size = 0
+        self._last_node: NodeView | None = None
+
+    def run(self, steps: tuple[Step, ...], index: int) -> Outcome:
+        """Try each step, even after a refusal, so that the caller learns of all problems."""
+        check_steps(steps)
+        parts: list[StepOutcome] = []
+        for one in grouped(steps) if self._combines else steps:
+            if isinstance(one, Registration):
+                parts += self._register(one)
+            else:
+                parts.append(self._run_step(one))
+        if any(part.code for part in parts):
+            parts = [StepOutcome((), part.code, part.detail) for part in parts]
+        return Outcome(index, tuple(parts))
+
+    def _run_step(self, step: Step) -> StepOutcome:
+        if self._size > RESULT_BYTES_MAX and step.reads_only:
+            detail = f"a transaction returns at most {RESULT_BYTES_MAX} bytes"
+            return StepOutcome((), Refusal.TOO_LARGE.value, detail)
+        self._last_node = None  # the step may change it
         try:
             values = step.run()
         except Refused as refused:
-            parts.append(StepOutcome((), refused.code, refused.detail))
+            return StepOutcome((), refused.code, refused.detail)
+        self._size += sum(len(it.key) + len(it.value) for it in values if isinstance(it, KeyValue))
+        if not self._values:
+            return _DONE
+        return StepOutcome((self._caller or caller()).visible(values) or ())
+
+    def _register(self, registration: Registration) -> list[StepOutcome]:
+        if not registration.write(only_new=self._values):
+            return [self._run_step(step) for step in registration.steps]
+        parts, name = [_DONE] * len(registration.steps), registration.first.node
+        if self._values and (self._last_node is None or self._last_node.node.name != name):
+            self._last_node = node = registry().services.read_node(name)
+            parts[0] = StepOutcome((node,))
+        return parts
+
+
+def expanded(outcome: Outcome, steps: Sequence[Step]) -> Outcome:
+    """Return the full form of a successful outcome that may be compact."""
+    parts: list[StepOutcome] = []
+    node: NodeView | None = None
+    for one in grouped(steps):
+        first = outcome.parts[len(parts)]
+        if not isinstance(one, Registration):
+            parts.append(first)
+            continue
+        if first.values:
+            node = first.values[0] if isinstance(first.values[0], NodeView) else None
+        if node is None:
+            parts += outcome.parts[len(parts) : len(parts) + len(one.steps)]
         else:
-            size += sum(len(it.key) + len(it.value) for it in values if isinstance(it, KeyValue))
-            parts.append(StepOutcome(caller().visible(values) or ()))
-    if not all(part.ok for part in parts):
-        parts = [StepOutcome((), part.code, part.detail) for part in parts]
-    return Outcome(index, tuple(parts))
+            parts += (StepOutcome((value,)) for value in one.values(node, outcome.index))
+    return Outcome(outcome.index, tuple(parts))

@@ -11,12 +11,12 @@ If the cluster changes its mode while a read waits, the read begins again with t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from hmac import compare_digest
 from math import inf
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -29,6 +29,7 @@ from catalog._registry.access.audit import Request
 from catalog._registry.access.authorizer import Authorizer, CheckedCaller, permissions_of
 from catalog._registry.access.rules import Rule
 from catalog._registry.access.values import MANAGEMENT, Bearer
+from catalog._registry.base import BaseRegistry
 from catalog._rpc.offers import CALLER_ADDRESS, AgentCall
 from catalog._servers.servers import Servers
 from catalog._unchecked import evolve_unchecked
@@ -54,6 +55,9 @@ class AccessControl:
     ) -> None:
         config = membership.config
         self._acl, self._name, self._authorizer = config.acl, config.name, authorizer
+        self._servers = servers
+        registry_type: Any = servers.registry_type
+        self._has_own_check = registry_type._allows is not BaseRegistry._allows  # noqa: SLF001 - hidden from clients
         self.enforcement = EnforcementFollower(membership, servers)
         self.tokens = AgentTokens(config.acl, config.data_dir, server=config.server)
         self.tokens.is_enabled = lambda: self.enforcement.value.enabled
@@ -110,6 +114,20 @@ class AccessControl:
     def on_change(self, token: str, changed: Callable[[], None]) -> AbstractContextManager[None]:
         """During a block within a call, report each change of the caller's token."""
         return self._known.listening(token, lambda _bearer: changed())
+
+    def reuse_key(self, token: str) -> Hashable | None:
+        """Return a value that stays equal while this server's state and a token's rights do.
+
+        Return None if each call must be checked: to log the decision, because the token may be
+        invalid, or because the application has its own `_allows`, which may read a clock.
+        """
+        mode, version = self.enforcement.value, self._servers.routes("").local_version()
+        is_logged = self._authorizer.is_audited or mode.report_only
+        if version is None or is_logged or self._has_own_check or self.enforcement.is_in_doubt:
+            return None
+        if mode.enabled and not self._known.is_valid_at(version, token):
+            return None
+        return version, mode
 
     async def answer(
         self,

@@ -72,7 +72,11 @@ class KnownTokens:
 
         """
         watched = self._watched.get(secret)
-        if watched is not None and not fresh and (unchanged := self._unchanged(watched)):
+        if (
+            watched
+            and not fresh
+            and (unchanged := self._resolved_at(self._local_version(), watched))
+        ):
             self._keep_watching(secret, unchanged)
             return unchanged
         bearer = None if watched is None else watched.bearer
@@ -89,6 +93,11 @@ class KnownTokens:
         self._keep_watching(secret, bearer)
         return bearer
 
+    def is_valid_at(self, version: Hashable, secret: str) -> bool:
+        """Return whether a token was found at this `Route.local_version`, and has not expired."""
+        watched = self._watched.get(secret)
+        return watched is not None and self._resolved_at(version, watched) is not None
+
     @contextmanager
     def listening(self, secret: str, changed: Callable[[Bearer | None], None]) -> Iterator[None]:
         """During the block, report each change of a token that was just found; `None`: its end."""
@@ -102,12 +111,12 @@ class KnownTokens:
     def _local_version(self) -> Hashable | None:
         return self._servers.routes("").local_version() if self._saved is None else None
 
-    def _unchanged(self, watched: _Watched) -> Bearer | None:
-        """Return the replica's last answer, if it would give the same one now."""
+    def _resolved_at(self, version: Hashable, watched: _Watched) -> Bearer | None:
+        """Return the replica's last answer, if it would give the same one at this version."""
         if watched.resolved is None:
             return None
-        version, bearer = watched.resolved
-        is_valid = version == self._local_version() and not self._has_expired(bearer.expires)
+        then, bearer = watched.resolved
+        is_valid = then == version and not self._has_expired(bearer.expires)
         return bearer if is_valid else None
 
     async def _ask(self, secret: str, *, fresh: bool) -> Bearer:

@@ -53,7 +53,7 @@ class CheckedCaller(Caller):
     ) -> None:
         """`report` gets each denial that report-only mode does not enforce."""
         super().__init__()
-        self.accessor = bearer.accessor
+        self.bearer, self.accessor = bearer, bearer.accessor
         self.permissions = permissions_of(bearer)
         self._report_only, self._report = report_only, report
         self._has_hidden = False
@@ -136,6 +136,11 @@ class Authorizer:
     _audit: Audit = Factory(Audit)
     _reported: set[str] = field(factory=set, init=False)
     _reported_at: float = field(default=0.0, init=False)
+
+    @property
+    def is_audited(self) -> bool:
+        """True if each decision is written to an audit log."""
+        return self._audit.enabled
 
     def has_expired(self, expires: float | None) -> bool:
         """Return true if a token is not valid any more; the leader deletes it in a moment."""

@@ -10,8 +10,10 @@ A secondary data centre has a copy of the primary one's rows, without secrets. I
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, NoReturn, TypeVar
+from weakref import ref
 
 from attrs import Factory, define
 
@@ -60,6 +62,10 @@ _NOBODY: Final = quorum.caller_of("")
 _ANONYMOUS: Final = quorum.caller_of(ANONYMOUS.secret)
 _UNATTACHED: Final = Authorizer()
 _READ_ACL: Final = Need("acl", READ)
+_LAST_CHECK: Final[ContextVar[tuple[ref[quorum.Call], Bearer] | None]] = ContextVar(
+    "last_check", default=None
+)
+"""The query that was just checked and its token, so that the query need not resolve it again."""
 
 
 def _needs_of_others(_tokens: object, accessor: str) -> list[Need]:
@@ -137,6 +143,8 @@ class Tokens:
 
         Raises `TokenNotFound` if there is none.
         """
+        if not accessor and (bearer := _checked_bearer()) is not None:
+            return bearer
         return self._bearer(self._asked_for(accessor), self.modes[""])
 
     # Commands. Each returns its index, or raises `Refused`.
@@ -319,6 +327,8 @@ class Tokens:
             raise PermissionDenied(f"{IN_PRIMARY}{mode.primary}")
         request = _request_of(call)
         checked = self._identify(call.caller, mode, request)
+        if not call.is_command and not mode.report_only:
+            _LAST_CHECK.set((ref(call), checked.bearer))
         # Agents resolve tokens for the calls that they answer, and log those calls themselves.
         if (needed := wanted()) or call.method is not Tokens.resolve:
             _authorizer().check(request, checked, needed)
@@ -340,9 +350,10 @@ class Tokens:
         """Return the permissions of the running call. No clock is read, so all servers agree."""
         if not key or (mode := self.modes.get("")) is None:
             return UNRESTRICTED
-        token = self._by_hash(key) or (self._by_hash(_ANONYMOUS) if mode.report_only else None)
-        # A command is applied also if its token was deleted after the check.
-        bearer = Bearer("") if token is None else self._bearer(token, mode)
+        if (bearer := _checked_bearer()) is None:
+            token = self._by_hash(key) or (self._by_hash(_ANONYMOUS) if mode.report_only else None)
+            # A command is applied also if its token was deleted after the check.
+            bearer = Bearer("") if token is None else self._bearer(token, mode)
         if mode.report_only and quorum.lowlevel.attachment() is not None:
             report = partial(_authorizer().report, _request_of(quorum.current_call()))
             return CheckedCaller(bearer, report_only=True, report=report)
@@ -454,6 +465,12 @@ def _check_reset(last_bootstrap: int | None, reset: int | None) -> None:
 
 def _authorizer() -> Authorizer:
     return quorum.lowlevel.attachment() or _UNATTACHED
+
+
+def _checked_bearer() -> Bearer | None:
+    """Return the token of the running query, if its check has resolved it."""
+    last = _LAST_CHECK.get()
+    return last[1] if last is not None and last[0]() is quorum.current_call() else None
 
 
 def _request_of(call: quorum.Call) -> Request:

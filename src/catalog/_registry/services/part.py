@@ -257,6 +257,19 @@ class Services(ServiceTables):
         `status` of their definition. With `keep_checks` the service also keeps the definitions that
         it has: for callers that only know its description, such as a script that changes its tags.
         """
+        self._register(node, service, (), cas=cas, keep_checks=keep_checks)
+        return now().index
+
+    def _register(
+        self,
+        node: str,
+        service: Service,
+        results: Iterable[CheckState],
+        *,
+        cas: int | None,
+        keep_checks: bool,
+    ) -> None:
+        """Do `register_service`, and `register_check` for each of `results`, in one write."""
         on, old = self._require_node(node), self._instance_to_change(node, service.id)
         _require_raft(service)
         check_cas(cas, old and old.service, _SERVICE, service.id, node)
@@ -270,8 +283,12 @@ class Services(ServiceTables):
             if (known := states.get(check_id)) is not None:
                 new = evolve_unchecked(known, name=new.name, notes=new.notes, kind=new.kind)
             states[check_id] = new
+        for state in results:
+            self._require_free(node, state.id, old)
+            if state.id not in states and state.id.lower() in map(str.lower, states):
+                raise Refused(f"check {state.id!r} has another spelling", CHECK_TAKEN)
+            states[state.id] = state
         self._put_instance(old, on.node.name, service, states)
-        return now().index
 
     @needs(
         lambda self, node, service_id: self._need(
