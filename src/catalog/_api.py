@@ -326,8 +326,9 @@ class Catalog(BaseCatalog):
         if any(isinstance(step, RegisterService) for step in steps):
             try:
                 outcome = await self.do(Transactions.apply, steps, compact=True)
-            except ProtocolError as error:
-                if "compact" not in str(error):  # else a server of 0.6 has rejected the argument
+            except (ProtocolError, TypeError, ValueError) as error:
+                # While a server runs 0.6, the argument is rejected before anything is logged.
+                if "`compact` = " not in str(error):
                     raise
             else:
                 return expanded(outcome, steps) if outcome.ok else outcome

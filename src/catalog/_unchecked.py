@@ -8,6 +8,7 @@ release, however strict its validators are. So commands change values with `evol
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from types import MappingProxyType
 from typing import Any, TypeVar
 
 import attrs
@@ -18,7 +19,7 @@ T = TypeVar("T")
 
 _SCALARS = {str, int, float, bool, bytes, type(None)}
 _COLLECTIONS = (tuple, list, set, frozenset)
-_MAPPINGS = (dict, Mapping)  # the test for a `dict` is much faster
+_MAPPINGS = (dict, MappingProxyType, Mapping)  # the last test is slow
 
 
 def evolve_unchecked(original: T, /, **changes: object) -> T:

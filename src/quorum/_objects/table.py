@@ -272,7 +272,10 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
     def _entries_with(self, attribute: str, value: Any) -> Entries:
         note_read(self, "where", attribute, value)
-        return self._index(self._indexes.values, attribute).get(value) or []
+        index = self._indexes.by_value.get(attribute) if self._rows else None
+        if index is None:
+            index = self._index(self._indexes.values, attribute)
+        return index.get(value) or []
 
     def _sorted_keys(self, prefix: Any = None) -> Entries:
         """Return all keys, for a reader that may depend only on those with a prefix."""
@@ -311,7 +314,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
     def _in_stored_order(self) -> dict[K, V]:
         rows = self._all_rows()
-        keys = list(self._indexes.stored_order(rows))
+        keys = self._indexes.stored_order(rows)
         return rows if all(map(is_, keys, rows)) else {key: rows[key] for key in keys}
 
     def _put(self, key: K, row: V) -> V | None:
@@ -342,7 +345,8 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
                 if old is None:
                     indexes.add_key(self._rows, key, must_fit=key_must_fit)
                 self._rows[key] = new
-            indexes.update(key, old, new, changed)
+            if indexes.by_value or indexes.by_range or indexes.prefix_lengths:
+                indexes.update(key, old, new, changed)
         if old is None or new is None:
             changed.append(("length",))
         note_changes(self, changed)

@@ -49,10 +49,16 @@ _ALWAYS_STORABLE: Final = SCALARS - {str}  # CBOR refuses a string with surrogat
 
 def checked_key(table: object, key: Any) -> Any:
     """Return a new key as a restart would restore it, or raise `BadValue`."""
+    if all(map(_is_simple_key, key if type(key) is tuple else (key,))):
+        return key
     key = checked(table, key, "key")
     if not is_sortable(key):
         raise unsortable_key()
     return key
+
+
+def _is_simple_key(key: Any) -> bool:
+    return type(key) is int or (type(key) is str and key.isascii())
 
 
 def checked(table: object, value: Any, role: Literal["key", "row"]) -> Any:

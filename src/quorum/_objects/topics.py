@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from itertools import repeat
 from typing import Any, Final, TypeAlias, TypeVar
 
 from quorum._machine.running import RUNNING
@@ -51,7 +50,9 @@ def note_changes(battery: object, pieces: Iterable[tuple[Hashable, ...]]) -> Non
     """Like `note_change` for each piece, but faster."""
     running = RUNNING.get()
     if running is not None and running.changed is not None:
-        running.changed.update(zip(repeat(id(battery)), pieces))
+        owner = id(battery)
+        for piece in pieces:
+            running.changed.add((owner, piece))
 
 
 def announce(topic: Topic) -> None:
