@@ -66,6 +66,12 @@ def resolved_token_outlives_an_entry(patch):
     patch.setattr(KnownTokens, "_local_version", lambda _: "always the same")
 
 
+@broken(Named(f"{ACCESS}test_repeated_lookups.py::test_the_token_expires_without_an_entry"))
+def reused_lookup_outlives_its_token(patch):
+    """A server reuses the reply to a lookup after its token has expired."""
+    patch.setattr(KnownTokens, "is_valid_at", lambda *_: True)
+
+
 @broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))
 def certificate_role_ignored(patch):
     """Any certificate of the authority opens the agent's port."""

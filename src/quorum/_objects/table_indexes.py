@@ -189,16 +189,17 @@ class Indexes:
         if self.prefix_lengths and isinstance(key, (str, bytes, tuple)):
             changed += [("prefix", key[:length]) for length in self.prefix_lengths]
         try:
+            entry = entry_of(key)
             for attribute, index in self.by_value.items():
                 before, after = values_of(old, attribute), values_of(new, attribute)
-                if before != after and _move(index, entry_of(key), before - after, after - before):
+                if before != after and _move(index, entry, before - after, after - before):
                     changed.append(("distinct", attribute))
                 changed += [("where", attribute, value) for value in before | after]
             for attribute, pairs in self.by_range.items():
                 if old is not None:
-                    pairs.remove(_pair(old, attribute, entry_of(key)))
+                    pairs.remove(_pair(old, attribute, entry))
                 if new is not None:
-                    pairs.add(_pair(new, attribute, entry_of(key)))
+                    pairs.add(_pair(new, attribute, entry))
         except Exception:  # noqa: BLE001 - the index's next user gets it, on all servers alike
             self._drop_attributes()
 

@@ -223,7 +223,7 @@ class Services(ServiceTables):
         """
         old, node = self._old_and_new(node, keep_identity=keep_identity)
         check_cas(cas, old and old.node, "node %r", node.name)
-        if old is not None and not update:
+        if old is not None and (not update or old.node == node):
             return now().index
         if keep_identity and old and _is_alive(old) and old.lower_id not in ("", node.id.lower()):
             raise Refused(
@@ -426,7 +426,7 @@ class Services(ServiceTables):
     def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
         """Return the node that is replaced, and the new one with the spelling of its name."""
         old = self._find_node(node.name)
-        if old is not None and keep_identity:
+        if old and keep_identity and (node.role, node.id) != (old.node.role, old.node.id):
             node = evolve_unchecked(node, role=old.node.role, id=node.id or old.node.id)
         if old is None or old.node.name == node.name:
             return old, node
