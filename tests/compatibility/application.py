@@ -25,6 +25,7 @@ from attrs import define, field, frozen
 import catalog
 import quorum
 import rumor
+from catalog import parts
 from catalog.parts import Policy, Token, Tokens
 from quorum.batteries import Dict, LeaseLost, Lock, Schedules, Table, hold
 from quorum.health import check
@@ -223,6 +224,7 @@ POLICY = Policy(
     feature "shop" { policy = "write" }
     key_prefix "" { policy = "write" }
     session_prefix "" { policy = "write" }
+    node "till" { policy = "write" }
     service "shop" { policy = "write" }
     node_prefix "" { policy = "read" }
     """,
@@ -281,7 +283,18 @@ class RegistryUser:
 
     async def set_price(self, item: str) -> None:
         """A second application of this command would raise `Refused`."""
+        await self._register_briefly(item)
         await self.registry.put(f"prices/{item}", b"5", cas=0)
+
+    async def _register_briefly(self, item: str) -> None:
+        """0.7 asks for a compact outcome, and must fall back while a server runs 0.6."""
+        steps: list[parts.Step] = [
+            parts.RegisterNode(catalog.Node("till", "127.0.0.1")),
+            parts.RegisterService("till", catalog.Service("shop", item)),
+            parts.DeregisterService("till", item),
+        ]
+        outcome = await self.registry.transact(steps)
+        assert outcome.parts[1].values[0].service.id == item
 
     @asynccontextmanager
     async def locked(self):
