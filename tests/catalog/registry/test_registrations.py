@@ -66,7 +66,8 @@ def draw_steps(random: Random) -> list[Step]:
     pick = random.choice
     node, name = pick("nnNm"), pick("aAbcd")
     if random.random() < 0.3:
-        return [pick([DeregisterService(node, name), RegisterNode(Node(node, pick("xy")))])]
+        others: list[Step] = [DeregisterService(node, name), RegisterNode(Node(node, pick("xy")))]
+        return [pick(others)]
     service = Service(name, port=pick([1, 2]), checks=pick([[], [], [TtlCheck(9, id=name)]]))
     cas = [None] * 12 + [0, 3]
     steps: list[Step] = [RegisterService(node, service, cas=pick(cas), keep_checks=name < "c")]
