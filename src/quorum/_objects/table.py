@@ -313,7 +313,7 @@ class Table(TableBase, Mapping[K, V], Generic[K, V]):
 
     def _in_stored_order(self) -> dict[K, V]:
         rows = self._all_rows()
-        keys = self._indexes.stored_order(rows)
+        keys = list(self._indexes.stored_order(rows))
         return rows if all(map(is_, keys, rows)) else {key: rows[key] for key in keys}
 
     def _put(self, key: K, row: V) -> V | None:

@@ -7,7 +7,7 @@ on which indexes exist, and an attribute's index must never make a write fail.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from threading import Lock
 from typing import Any, Final, TypeVar
@@ -16,7 +16,7 @@ from weakref import ref
 from sortedcontainers import SortedList
 
 from quorum._machine.local_errors import raise_if_local
-from quorum._objects.table_order import Entries, entry_of, key_of, keys_of, sort_key, unsortable_key
+from quorum._objects.table_order import Entries, entry_of, key_of, sort_key, unsortable_key
 from quorum._objects.topics import EVERYTHING, announce
 from quorumkit._behaviours import MAPPING_TABLES, SORTED_TABLES
 
@@ -132,7 +132,7 @@ class Indexes:
                 self.by_range[attribute] = index
         return index
 
-    def stored_order(self, rows: Mapping[Any, Any]) -> Collection[Any]:
+    def stored_order(self, rows: Mapping[Any, Any]) -> Iterable[Any]:
         """Return the keys in an order that all servers agree on, whatever keys they are.
 
         It takes no lock, because a forked process may have inherited a locked one.
@@ -140,7 +140,7 @@ class Indexes:
         if not SORTED_TABLES.is_active():
             return rows
         if (order := self.order) is not None:
-            return keys_of(list(order))
+            return map(key_of, order)
         try:
             return sorted(rows, key=sort_key)
         except TypeError:

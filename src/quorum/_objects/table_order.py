@@ -8,6 +8,7 @@ fields, and a frozenset by its sorted members.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 from enum import Enum
 from operator import is_
 from typing import Any, Final, TypeAlias
@@ -131,9 +132,9 @@ def key_of(entry: Any) -> Any:
     return entry.key if type(entry) is _Wrapped else entry
 
 
-def keys_of(entries: list[Any]) -> list[Any]:
+def keys_of(entries: list[Any]) -> Iterable[Any]:
     """Apply `key_of` to many entries."""
-    return list(map(key_of, entries)) if _Wrapped in map(type, entries) else entries
+    return map(key_of, entries) if _Wrapped in map(type, entries) else entries
 
 
 class After:
