@@ -114,7 +114,7 @@ class Application:
 class Witness:
     """Tells a signal for this process alone from a broadcast, which the application has too.
 
-    A process cannot see that difference. So a tiny second child waits beside the application. No
+    A process cannot see that difference. So a tiny second child waits alongside the application. No
     one has a reason to signal it, except by Ctrl-C, `killpg`, or a walk over all our processes.
     """
 
@@ -122,7 +122,7 @@ class Witness:
         self._process: Popen[bytes] | None = None
 
     def start(self, numbers: Collection[int]) -> None:
-        """Begin to watch for these signals. The child exits by itself if this process is killed."""
+        """Start watching for these signals. The child exits by itself if this process is killed."""
         if IS_WINDOWS or not is_plain_python():
             return
         line = [sys.executable, "-I", "-S", "-c", _WITNESS, *(str(int(each)) for each in numbers)]

@@ -376,7 +376,7 @@ class State:
         self.mail.append((Send(to, reply), durable))
 
     def append(self, kind: Kind, payloads: tuple[bytes, ...]) -> Index:
-        """Append entries of our own term, stamped now; return the index of the first. Leaders only.
+        """Append entries with the current term and time; return the first index. Leaders only.
 
         "Leader Append-Only: a leader never overwrites or deletes entries in its log" (Figure 3).
         """
@@ -518,7 +518,7 @@ class State:
 
     @property
     def stalled(self) -> bool:
-        """True if a write has been under way for longer than `Config.disk_grace`."""
+        """True if a write has been in progress for longer than `Config.disk_grace`."""
         return self.now - self.gate.stalled_since() >= self.config.disk_grace
 
     @property

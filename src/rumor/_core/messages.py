@@ -228,7 +228,7 @@ class Alive:
 
 @frozen
 class Suspect:
-    """`accuser` received no answer from `name`."""
+    """`accuser` received no response from `name`."""
 
     name: Name
     incarnation: Incarnation
@@ -387,7 +387,7 @@ class Compare:
 
 @frozen
 class Push:
-    """Request: store these records, and send me those. Reply: the records that were requested."""
+    """Request: store the enclosed records. Reply: the records that the sender asked for."""
 
     peers: tuple[Peer, ...]
     wanted: tuple[Name, ...] | None = ()

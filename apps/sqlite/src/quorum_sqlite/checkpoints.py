@@ -9,7 +9,7 @@ copied into it. These steps make a power failure harmless at any moment:
 3. The thread replaces `checkpoint` by one without that file, and then removes the file.
 
 A file-level copy of a running server can combine files from different moments, so `checkpoint` ends
-with a `_Fingerprint` of the pages, which is verified at start-up. Release 0.6 ignores it.
+with a `_Fingerprint` of the pages, which is verified at startup. Release 0.6 ignores it.
 """
 
 from __future__ import annotations
@@ -97,9 +97,9 @@ class Checkpoints:
     """The checkpoints in one directory.
 
     Args:
-        directory: that of the machine.
-        lock: that of the machine. It must not be held in a call of this object.
-        end_views: is called under that lock, and ends the views that nobody needs any more.
+        directory: the state machine's directory.
+        lock: the state machine's lock. It must not be held in a call of this object.
+        end_views: called with the lock held, to close views that are no longer needed.
 
     """
 

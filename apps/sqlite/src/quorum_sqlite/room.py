@@ -139,15 +139,15 @@ class Room:
         return max(0, _free_bytes(machine.directory) - machine.checkpoint_bytes() - FLOOR_BYTES)
 
     def why_behind(self) -> str:
-        """Say why a transaction waits for the earlier commits."""
+        """Explain why a transaction waits for the earlier commits."""
         return _WAITING if self._machine.is_waiting else self._writer.why_behind()
 
     def amend(self, statistics: quorum.lowlevel.Statistics) -> quorum.lowlevel.Statistics:
-        """Let a server that waits for room count as stalled, so that it is not ready."""
+        """Report a server that is waiting for disk space as stalled, and therefore not ready."""
         return evolve(statistics, stalled=True) if self._machine.is_waiting else statistics
 
     def check(self, size: int) -> None:
-        """Raise `NoRoom` unless this server and a majority can store a commit of so many bytes."""
+        """Raise `NoRoom` unless this server and a majority can store a commit of this size."""
         # It goes into frames and into the database file, and passes through the two logs.
         needed, voters = 2 * size + min(2 * size, LOG_BYTES_MAX), self._voters
         written = max(0, size - MEMORY_PAGES_MAX * PAGE)  # this server has these frames already

@@ -62,7 +62,7 @@ class NodeWriter:
         return own.with_token(token) if token else own
 
     async def read(self) -> Reply[NodeView | None]:
-        """Read the node with the agent's token; if that has ended, with another one."""
+        """Read the node with the agent's token; if it is invalid, use another token."""
         name = self._local.node.name
         try:
             return await self.servers().read(Services.node, name)
@@ -78,7 +78,7 @@ class NodeWriter:
         return await self.servers().do(Services.register_agent, self._local.node)
 
     async def write(self, key: str) -> int:
-        """Give the catalog a registration as it is now, or remove it there; return the index."""
+        """Write a registration's current state to the catalog, or remove it; return the index."""
         known = self._local.in_raft(key)
         try:
             index = await self._write_as(known.token if known else AGENT, key)
