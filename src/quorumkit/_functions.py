@@ -37,6 +37,8 @@ class Binder:
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return all arguments by name and in order, with their defaults, or raise TypeError."""
+        if not kwargs and len(args) == len(self._positional) == len(self._defaults):
+            return dict(zip(self._positional, args, strict=True))
         given = dict(zip(self._positional, args, strict=False), **kwargs)
         bound = self._defaults | given
         has_no_others = len(given) == len(args) + len(kwargs) and len(bound) == len(self._defaults)

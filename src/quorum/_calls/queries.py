@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
-from copy import deepcopy
 from functools import partial
 from math import inf
 from time import perf_counter
@@ -25,6 +24,7 @@ import trio
 from attrs import Factory, define
 
 from quorum._calls.batches import Postponed
+from quorum._calls.copies import copy_of
 from quorum._core.messages import Index
 from quorum._machine.child_process import ChildLost
 from quorum._machine.state_machine import ServerTraceback, SnapshotData
@@ -103,7 +103,7 @@ class Query:
             return rows
         if self.encode is not None:
             return self.encode(result)
-        return result if _needs_no_copy(result) else deepcopy(result)
+        return result if _needs_no_copy(result) else copy_of(result)
 
     def is_slow_to_export(self, result: Any) -> bool:
         """Return whether `export` should run outside the event loop."""
@@ -192,8 +192,8 @@ class QueryRunner:
         if _needs_no_copy(answer):
             return answer
         if not is_large(answer):
-            return deepcopy(answer)
-        return await trio.to_thread.run_sync(deepcopy, answer, limiter=self._offloaded)
+            return copy_of(answer)
+        return await trio.to_thread.run_sync(copy_of, answer, limiter=self._offloaded)
 
     async def patch(self, query: Query, rows: Rows, base: Rows | None) -> Patch:
         """Encode a result for the clients that have `base`, or else for any client."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
@@ -61,7 +61,8 @@ NOW: Final = object.__new__(Moment)
 """The default value for `Moment` parameters. In a query, reading its fields raises TypeError."""
 
 
-class Running(NamedTuple):
+@attrs.define
+class Running:
     """The command that is being applied. Its sizes are equal on all servers, in any release."""
 
     moment: Moment

@@ -17,7 +17,7 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import wraps
 from hashlib import blake2b
-from types import FunctionType
+from types import FunctionType, NoneType
 from typing import (
     Any,
     Concatenate,
@@ -42,6 +42,7 @@ from quorum._values.column_format import plain_of
 from quorum._values.columns import Columns
 from quorum._values.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum._values.interruptible import dumps
+from quorum._values.layouts import Unproven
 from quorum._values.mismatches import TolerantForm
 from quorum._values.object_graph import (
     DEPTH_MAX,
@@ -89,6 +90,9 @@ _IN_COLUMNS: Final = b"\x1d"
 _WITH_MISMATCHES: Final = b"\x1c"
 """Begins an answer of a `TolerantForm`. It is invalid CBOR, so no other answer begins so."""
 
+_NONE: Final = cbor2.dumps(None)
+"""The most frequent result."""
+
 _MARK: Final = "__quorum_command__"
 
 
@@ -103,12 +107,14 @@ class CommandMethod:
         self.method, self.name = method, name
         self.version = version
         """The highest version that the decorator names."""
+        self.wrapper = method
+        """The function with which `@command` has replaced the method."""
         self._held: Mapping[Any, Any] = {}
 
     def of(self, held: Mapping[Any, Any]) -> CommandMethod:
         """Return a copy of this command, with the type variables of its generic class bound."""
         command = CommandMethod(self.method, self.name, self.version)
-        command._held = held
+        command._held, command.wrapper = held, self.wrapper
         return command
 
     def __str__(self) -> str:
@@ -285,11 +291,13 @@ class CommandMethod:
 
     def _pack_proven(self, arguments: dict[str, Any]) -> dict[str, Any] | None:
         """Convert the arguments if their classes prove them right, and they share no object."""
-        plain, seen = {}, list[int]()
-        for name, value in arguments.items():
-            if not self._columns[name].proves(value, seen):
-                return None
-            plain[name] = self._forms[name].plain(value)
+        columns, plain = self._columns, {}
+        seen: list[int] = []
+        try:
+            for name, value in arguments.items():
+                plain[name] = columns[name].row(value, seen)
+        except Unproven:
+            return None
         return plain if len(set(seen)) == len(seen) else None
 
     def _pack_checked(self, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -312,14 +320,6 @@ class CommandMethod:
             plain[_SHARED] = shared
         return plain
 
-    def _are_plain(self, arguments: Mapping[str, Any]) -> bool:
-        """Return whether these are all the arguments, and none needs a conversion or a check."""
-        forms = self._forms
-        for name, value in arguments.items():
-            if name not in forms or not forms[name].is_plain(value):
-                return False
-        return len(arguments) == len(forms)
-
     def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
         try:
             return shared_places(arguments)
@@ -328,12 +328,12 @@ class CommandMethod:
 
     def decode_result(self, data: bytes) -> Any:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
+        if data == _NONE and NoneType in self._result_columns.scalars:
+            return None
         try:
             if data.startswith(_WITH_MISMATCHES):
                 return self._decode_mismatched(data)
             plain = loads_with_tuples(data)
-            if self._result.is_plain(plain):
-                return plain
             return read_answer(plain, self._result.typed, lambda: self.result_schema)
         except Exception as error:
             raise AppliedWithoutResult(
@@ -364,11 +364,11 @@ class CommandMethod:
     def _typed_result(self, plain: Any, data: bytes = b"") -> Any:
         """Convert a result that was decoded from `data`; raise if that changes a value's type."""
         form = self._result
-        if form.is_plain(plain):
+        if type(plain) in self._result_columns.scalars:
             return plain
         result = read_answer(plain, form.typed, lambda: self.result_schema)
-        if (kept := dumps_with_tuples(form.plain(result))) != data:
-            check_same_types(plain, loads_with_tuples(kept))
+        if cbor2.dumps(kept := form.plain(result)) != data:
+            check_same_types(plain, loads_with_tuples(dumps_with_tuples(kept)))
         return result
 
     def _decode_mismatched(self, data: bytes) -> Any:
@@ -395,11 +395,11 @@ class CommandMethod:
 
     def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
         """Decode the arguments of a logged command; missing ones keep their defaults."""
-        if self._are_plain(plain):
-            return dict(plain)
+        forms = self._forms
+        if plain.keys() == forms.keys():
+            return {name: forms[name].typed(each) for name, each in plain.items()}
         if not plain.keys() >= self._required:
             raise TypeError(f"it needs {sorted(self._required)}")
-        forms = self._forms
         typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
         for name in forms.keys() - typed.keys():
             # Copy it, because the command may store it and change it later.
@@ -410,15 +410,16 @@ class CommandMethod:
 
     def plain_result(self, result: Any) -> Any:
         """Convert a result that `encode_result` has accepted."""
-        return result if self._result.is_plain(result) else self._result.plain(result)
+        return self._result.plain(result)
 
     def encode_result(self, result: Any) -> bytes:
         """Encode the result as its annotation says; raise TypeError if that would change it."""
-        if self._result.is_plain(result):
-            return cbor2.dumps(result)
-        if self._result_columns.proves(result, []):
-            return dumps_with_tuples(self._result.plain(result))
-        return self._encode_checked(result, self._result)
+        if result is None and NoneType in self._result_columns.scalars:
+            return _NONE
+        try:
+            return cbor2.dumps(self._result_columns.row(result, []))
+        except Unproven:
+            return self._encode_checked(result, self._result)
 
     def encode_answer(self, result: Any) -> bytes:
         """Like `encode_result`, but values that do not match their annotations are labelled."""
@@ -561,7 +562,8 @@ def _guarded(known: CommandMethod) -> Callable[..., Any]:
             return in_transaction(self, known.call_within, running.moment, self, args, kwargs)
         return in_transaction(self, known.method, self, *args, **kwargs)
 
-    return wraps(known.method)(_share_class_cell(guarded, known.method))
+    known.wrapper = wraps(known.method)(_share_class_cell(guarded, known.method))
+    return known.wrapper
 
 
 def _share_class_cell(wrapper: Any, method: Callable[..., Any]) -> Callable[..., Any]:

@@ -38,6 +38,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from functools import cached_property, lru_cache, partial, wraps
 from math import inf
+from types import MethodType
 from typing import Any, Generic, NamedTuple, TypeVar, cast, get_args, get_origin
 
 import cbor2
@@ -258,6 +259,8 @@ class Replicated(StateMachine, Generic[S]):
         schema = self.schema  # read it once, because the machine's thread may replace it
         if schema is None:
             return self._with_schemas(name, plain) or cbor2.dumps([name, plain])
+        if schema.is_own and not self.other_releases:
+            return cbor2.dumps([name, plain])
         if name not in schema:
             raise NotUpgraded(f"{command} is new in this release; {UNTIL_ALL}")
         try:
@@ -695,6 +698,8 @@ class Replicated(StateMachine, Generic[S]):
         if self.listeners and not type(part).__module__.startswith("quorum."):
             self._changed.add(APPLICATION)
         method = getattr(part, found.attribute)
+        if part is self.state and getattr(method, "__func__", None) is found.command.wrapper:
+            method = MethodType(found.command.method, part)  # it would open the same transaction
         if self.is_guarded:
             call = self._call_of(found, admitted(self.state, caller), arguments, at)
             method = partial(run_as, call, method)

@@ -22,6 +22,7 @@ from quorum._machine.running import RUNNING
 from quorum._objects.table_order import BadValue, is_sortable, unsortable_key
 from quorum._values.columns import Columns
 from quorum._values.custom_types import CUSTOM_TYPES
+from quorum._values.layouts import Unproven
 from quorum._values.mismatches import TolerantForm
 from quorum._values.object_graph import SCALARS, difference, field_names, keeping_enums
 from quorum._values.pydantic_models import is_model
@@ -101,20 +102,22 @@ class _Checker:
         self._proof_of = per_type(self._new_proof)
 
     def proves(self, value: Any, mutable: list[int], depth: int = 0) -> bool:
-        """See `Layout.proves`. This is the usual path, and much faster than `restored`."""
+        """See `Layout.row`. This is the usual path, and much faster than `restored`."""
         kind = type(value)
         if kind is not tuple:
-            return self._proof_of(kind)(value, mutable)
+            try:
+                self._proof_of(kind)(value, mutable)
+            except Unproven:
+                return False
+            return True
         return depth < ROW_DEPTH_MAX and all(self.proves(one, mutable, depth + 1) for one in value)
 
-    def _new_proof(self, kind: type) -> Callable[[Any, list[int]], bool]:
-        base = PLAIN_CLASSES.get(kind, kind)
-        if base in (*SCALARS, list, dict):
-            return Columns(Any if base in (list, dict) else base).proves
-        if self._is_open or kind in self._annotated:
+    def _new_proof(self, kind: type) -> Callable[[Any, list[int]], object]:
+        is_untyped = PLAIN_CLASSES.get(kind, kind) in (*SCALARS, list, dict)
+        if not is_untyped and (self._is_open or kind in self._annotated):
             with suppress(TypeError):  # an unsupported class
-                return Columns(kind, for_rows=True).proves
-        return lambda _value, _mutable: False
+                return Columns(kind, for_rows=True).row
+        return Columns(Any).row
 
     def restored(self, value: Any, annotations: list[Any]) -> Any:
         """Encode and decode a value. If that fails, look for the field that is to blame."""

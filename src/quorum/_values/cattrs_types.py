@@ -117,7 +117,7 @@ class Converter(Cbor2Converter):
 
     def __init__(self) -> None:
         super().__init__(
-            detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
+            detailed_validation=False, unstruct_collection_overrides={AbstractSet: sorted_rows}
         )
         configure_converter(self)
         untyped = untyped_hooks(cache(self._hooks), self.unstructure)
@@ -380,7 +380,7 @@ def _unknown_member(kind: Any, value: Any) -> Any:
     return member
 
 
-def _sorted(items: Iterable[Any]) -> list[Any]:
+def sorted_rows(items: Iterable[Any]) -> list[Any]:
     """Sort a large set in runs, because no other thread runs during one call of `sorted`."""
     rest = iter(items)
     runs = [sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps)]
@@ -392,7 +392,7 @@ def _sorted(items: Iterable[Any]) -> list[Any]:
 def _plain_list(kind: Any, converter: Any) -> Callable[[Any], Any]:
     """Sort a set that a command has stored in place of a list, or else the digests would differ."""
     items = iterable_unstructure_factory(kind, converter, list)
-    return lambda value: _sorted(items(value)) if plain_class(value) is set else items(value)
+    return lambda value: sorted_rows(items(value)) if plain_class(value) is set else items(value)
 
 
 def _has_unhashable_keys(kind: Any) -> bool:
@@ -427,14 +427,14 @@ def _plain_datetime(moment: datetime) -> float | str:
         return f"{moment.isoformat()} [{key}]{moment.fold}"
     if moment.fold and STORED_FOLDS.is_active():
         return f"{moment.isoformat()} {moment.tzname() or ''}{_FOLD}"
-    if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
+    if moment.utcoffset() == UTC.utcoffset(None) and moment.year in _TIMESTAMP_YEARS:
         return moment.timestamp()
     return f"{moment.isoformat()} {moment.tzname() or ''}"
 
 
 def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     if not isinstance(plain, str):
-        return _EPOCH + timedelta(seconds=plain)  # on Windows `fromtimestamp` fails before 1970
+        return _EPOCH + timedelta(0, plain)  # on Windows `fromtimestamp` fails before 1970
     text, _, name = plain.partition(" ")
     moment = datetime.fromisoformat(text)
     if zone := re.fullmatch(r"\[(.+)]([01])", name):
@@ -534,7 +534,7 @@ def _plain_decimal(value: Any) -> Any:
 
 
 def _typed_decimal(plain: Any) -> Decimal | int:
-    if isinstance(plain, Decimal | int):  # `sum([])` stays an int, as in a float field
+    if isinstance(plain, (Decimal, int)):  # `sum([])` stays an int, as in a float field
         return plain
     return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(str(plain))
 

@@ -9,7 +9,7 @@ A type that is missing here still works. Its values are decoded again and compar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -20,6 +20,7 @@ from types import MappingProxyType, NoneType
 from typing import Any, Final, Literal, TypeVar, get_args, get_origin
 from uuid import UUID
 
+import cbor2
 from attrs import evolve
 
 from quorum._machine.local_errors import raise_if_local
@@ -42,7 +43,7 @@ from quorum._values.records import (
 from quorum._values.shared_objects import has_identity
 from quorum._values.stored_records import column_maker, is_read_only_mapping
 from quorum._values.table_fields import is_table_type
-from quorum._values.unions import members_of
+from quorum._values.unions import members_of, tagged, tags_of, wrappers_of
 
 LEVELS_MAX: Final = 10
 """Values that are nested more deeply are stored as rows. This also limits recursive types."""
@@ -81,8 +82,8 @@ class Columns:
         self._form_of, self._for_rows = cache(form_of), for_rows
         self._layout_of = cache(self._new_layout)
         self._layout = self._new_layout(kind, 0)
-        self.proves = self._layout.proves
-        """See `Layout.proves`."""
+        self.row, self.scalars = self._layout.row, self._layout.scalars
+        """See `Layout`."""
 
     def pack(self, value: Any, *, verify: bool = True) -> Column:
         """Return the column of one value. With `verify`, raise unless it comes back unchanged."""
@@ -120,7 +121,8 @@ class Columns:
         held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
         hints = field_hints(kind)
         fields = {one: part(filled(hints.get(one, Any), held)) for one in field_names(kind) or ()}
-        common = rows.form, rows.depth_max, kind, fields, has_identity(kind)
+        inherits_hooks = issubclass(kind, (Collection, *CUSTOM_TYPES))
+        common = rows.form, rows.depth_max, kind, fields, has_identity(kind), inherits_hooks
         if is_model(kind):
             return layouts.Models(*common, is_simple=True, may_have_extras=True)
         may_have_extras = bool(kind.__dictoffset__) and not (self._for_rows and is_frozen(kind))
@@ -139,11 +141,12 @@ def _union(members: Sequence[Any], rows: Layout, part: Callable[[Any], Layout]) 
         return layouts.Optionals(rows.form, rows.depth_max, part(others[0]))
     classes = [get_origin(one) or one for one in members]
     by_class = {
-        kind: cache(partial(part, member))
+        kind: (member, cache(partial(part, member)))
         for kind, member in zip(classes, members, strict=True)
         if classes.count(kind) == 1
     }
-    return layouts.Unions(rows.form, rows.depth_max, by_class)
+    tag = partial(tagged, {} if members is _UNTYPED else wrappers_of(members), tags_of(members))
+    return layouts.Unions(rows.form, rows.depth_max, by_class, tag)
 
 
 def _choices(members: Sequence[Any], rows: Layout) -> Layout:
@@ -156,7 +159,9 @@ def _choices(members: Sequence[Any], rows: Layout) -> Layout:
     except Exception as error:  # noqa: BLE001 - the enum's own code may raise anything
         raise_if_local(error)
         return rows
-    return layouts.Choices(rows.form, rows.depth_max, type(members[0]), frozenset(members))
+    # A member of a `StrEnum` is its own row, but CBOR encodes its value much faster.
+    plain = {one: cbor2.loads(cbor2.dumps(rows.form.plain(one)), immutable=True) for one in members}
+    return layouts.Choices(rows.form, rows.depth_max, type(members[0]), plain)
 
 
 def _container(

@@ -8,6 +8,7 @@ refuses a value because of its class. If the classes prove nothing, the value is
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import chain, filterfalse, repeat
@@ -18,6 +19,7 @@ from typing import Any, Final, TypeAlias
 import cbor2
 from attrs import field, frozen
 
+from quorum._values.cattrs_types import sorted_rows
 from quorum._values.column_format import (
     Column,
     decimal_column,
@@ -32,7 +34,13 @@ from quorum._values.everyday_values import is_mismatch, label_of
 from quorum._values.hooks import Hooks
 from quorum._values.interruptible import Interruptible, dumps
 from quorum._values.object_graph import SCALARS, are_only_parts, blocks, differ
-from quorum._values.pydantic_models import GIVEN, model_maker, required_fields, writes_given
+from quorum._values.pydantic_models import (
+    GIVEN,
+    model_maker,
+    required_fields,
+    with_given,
+    writes_given,
+)
 from quorum._values.stored_records import record_maker
 from quorumkit._read_only import PLAIN_CLASSES, plain_class
 
@@ -43,6 +51,10 @@ _TIMESTAMP_MAX: Final = 2.0**32
 """All systems convert the timestamps from 0 up to this one, with their microseconds."""
 
 
+class Unproven(Exception):
+    """The classes in a value do not prove that decoding would restore it."""
+
+
 @frozen
 class Layout:
     """Stores values as rows, and proves nothing. Subclasses fall back to this."""
@@ -51,12 +63,12 @@ class Layout:
     depth_max: int
     """The levels of nesting that a value may have."""
 
-    def proves(self, _value: Any, _seen: list[int], /) -> bool:
-        """Return True if the classes in one value prove that its row comes back unchanged.
+    def row(self, _value: Any, _seen: list[int], /) -> Any:
+        """Check one value and convert it as its `Form` would, in one pass, or raise `Unproven`.
 
-        The list gets the ID of each part that can change, to show which of them occur twice.
+        The list collects the ID of each mutable part, to show which of them occur twice.
         """
-        return False
+        raise Unproven
 
     @property
     def scalars(self) -> frozenset[type]:
@@ -69,12 +81,12 @@ class Layout:
 
     def pack(self, values: list[Any], *, verify: bool) -> Column:
         """Return the column of a block. With `verify`, raise unless it comes back unchanged."""
-        if self.fits(values):
-            is_proven = verify and self._has_only_parts(values)
-            column = self._split(values, verify=is_proven)
-        else:
-            is_proven = verify and all(map(self.proves, values, repeat([])))
-            column = self._rows(values)
+        fits = self.fits(values)
+        if verify and not fits:
+            with suppress(Unproven):
+                return ["rows", list(map(self.row, values, repeat([])))]
+        is_proven = verify and fits and self._has_only_parts(values)
+        column = self._split(values, verify=is_proven) if fits else self._rows(values)
         if verify and not is_proven:
             copies = self.unpack(cbor2.load(Interruptible(dumps(column))), len(values))
             if differ(values, copies, self.depth_max):
@@ -114,8 +126,10 @@ class Atoms(Layout):
 
     kind: type
 
-    def proves(self, value: Any, _seen: list[int]) -> bool:
-        return type(value) is self.kind
+    def row(self, value: Any, _seen: list[int]) -> Any:
+        if type(value) is not self.kind:
+            raise Unproven
+        return self.form.plain(value)
 
     @property
     def scalars(self) -> frozenset[type]:
@@ -141,18 +155,22 @@ class Scalars(Atoms):
 class Texts(Scalars):
     """CBOR refuses surrogates. They are not proven, so that the error names their place."""
 
-    def proves(self, value: Any, _seen: list[int]) -> bool:
+    def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not str:
-            return False
-        return value.isascii() or value.encode(errors="ignore").decode() == value
+            raise Unproven
+        if value.isascii() or value.encode(errors="ignore").decode() == value:
+            return value
+        raise Unproven
 
 
 @frozen
 class Floats(Scalars):
     """They are never stored as "repeated", because -0.0 and 0.0 are equal, and would be merged."""
 
-    def proves(self, value: Any, _seen: list[int]) -> bool:
-        return type(value) is float or type(value) is int
+    def row(self, value: Any, _seen: list[int]) -> Any:
+        if type(value) is float or type(value) is int:
+            return value
+        raise Unproven
 
     def _split(self, values: list[Any], **_: bool) -> Column:
         return ["rows", values]
@@ -180,11 +198,12 @@ class Decimals(Atoms):
 class Times(Atoms):
     """Times are proven in UTC and without a zone. The rows of those in UTC are made in bulk."""
 
-    def proves(self, value: Any, _seen: list[int]) -> bool:
-        if type(value) is not datetime or value.fold:
-            return False
-        zone = value.tzinfo  # pydantic has a class of its own for UTC
-        return zone is UTC or zone is None or zone.utcoffset(None) == UTC.utcoffset(None)
+    def row(self, value: Any, _seen: list[int]) -> Any:
+        if type(value) is datetime and not value.fold:
+            zone = value.tzinfo  # pydantic has a class of its own for UTC
+            if zone is UTC or zone is None or zone.utcoffset(None) == UTC.utcoffset(None):
+                return self.form.plain(value)
+        raise Unproven
 
     def fits(self, values: list[Any]) -> bool:
         return (
@@ -212,14 +231,16 @@ class Choices(Layout):
     """The members of an enum or a `Literal`. Each is converted once for a block."""
 
     kind: type
-    members: frozenset[Any]
-    """Those that are of this class, and are known to come back unchanged."""
+    members: Mapping[Any, Any]
+    """The row of each member. All are of this class, and are known to come back unchanged."""
 
-    def proves(self, value: Any, _seen: list[int]) -> bool:
-        return type(value) is self.kind and value in self.members
+    def row(self, value: Any, _seen: list[int]) -> Any:
+        if type(value) is self.kind and value in self.members:
+            return self.members[value]
+        raise Unproven
 
     def fits(self, values: list[Any]) -> bool:
-        return _are_all(self.kind, values) and self.members.issuperset(values)
+        return _are_all(self.kind, values) and self.members.keys() >= set(values)
 
     def _split(self, values: list[Any], **_: bool) -> Column:
         return repeated_column(values, self.form.plain)
@@ -238,12 +259,15 @@ class Choices(Layout):
 class Unions(Layout):
     """Rows, of which each is proven by the member of exactly its class."""
 
-    members: Mapping[type, Callable[[], Layout]]
-    """The layouts are made at their first use, because most values need only one of them."""
+    members: Mapping[type, tuple[Any, Callable[[], Layout]]]
+    """Each annotation and its layout, which is made lazily because most are never needed."""
+    tagged: Callable[[Any, Any], Any]
 
-    def proves(self, value: Any, seen: list[int]) -> bool:
-        member = self.members.get(plain_class(value))
-        return member is not None and member().proves(value, seen)
+    def row(self, value: Any, seen: list[int]) -> Any:
+        if (kind := plain_class(value)) not in self.members:
+            raise Unproven
+        member, layout = self.members[kind]
+        return self.tagged(member, layout().row(value, seen))
 
 
 @frozen
@@ -252,8 +276,8 @@ class Optionals(Layout):
 
     inner: Layout
 
-    def proves(self, value: Any, seen: list[int]) -> bool:
-        return value is None or self.inner.proves(value, seen)
+    def row(self, value: Any, seen: list[int]) -> Any:
+        return None if value is None else self.inner.row(value, seen)
 
     @property
     def scalars(self) -> frozenset[type]:
@@ -283,12 +307,9 @@ class Lists(Layout):
     kind: type[list[Any] | tuple[Any, ...]]
     items: Layout
 
-    def proves(self, value: Any, seen: list[int]) -> bool:
-        if (kind := type(value)) is list:
-            seen.append(id(value))
-        if kind is not self.kind and plain_class(value) is not self.kind:
-            return False
-        return not value or all(map(self.items.proves, value, repeat(seen)))
+    def row(self, value: Any, seen: list[int]) -> Any:
+        _check_container(self.kind, value, seen)
+        return list(map(self.items.row, value, repeat(seen))) if value else []
 
     def fits(self, values: list[Any]) -> bool:
         return _are_containers(self.kind, values)
@@ -304,17 +325,16 @@ class Lists(Layout):
 
 @frozen
 class Sets(Layout):
-    """Sets have rows, because their `Form` must sort them."""
+    """Sets have rows, because they must be sorted."""
 
     kind: type[set[Any] | frozenset[Any]]
     items: Layout
 
-    def proves(self, value: Any, seen: list[int]) -> bool:
-        if type(value) is set:
-            seen.append(id(value))
-        if plain_class(value) is not self.kind or not _is_safe_key(self.items):
-            return False
-        return all(map(self.items.proves, value, repeat(seen)))
+    def row(self, value: Any, seen: list[int]) -> Any:
+        _check_container(self.kind, value, seen)
+        if not _is_safe_key(self.items):
+            raise Unproven
+        return sorted_rows(map(self.items.row, value, repeat(seen)))
 
 
 @frozen
@@ -325,17 +345,12 @@ class Dicts(Layout):
     keys: Layout
     items: Layout
 
-    def proves(self, value: Any, seen: list[int]) -> bool:
-        if (kind := type(value)) is dict:
-            seen.append(id(value))
-        if kind is not self.kind and plain_class(value) is not self.kind:
-            return False
-        return not value or (
-            _is_safe_key(self.keys)
-            and not (len(value) == 1 and (label_of(dict(value)) or is_mismatch(value)))
-            and all(map(self.keys.proves, value, repeat(seen)))
-            and all(map(self.items.proves, value.values(), repeat(seen)))
-        )
+    def row(self, value: Any, seen: list[int]) -> Any:
+        _check_container(self.kind, value, seen)
+        is_labelled = len(value) == 1 and (label_of(dict(value)) or is_mismatch(value))
+        if is_labelled or (value and not _is_safe_key(self.keys)):
+            raise Unproven
+        return {self.keys.row(key, seen): self.items.row(item, seen) for key, item in value.items()}
 
     def fits(self, values: list[Any]) -> bool:
         return _are_containers(self.kind, values)
@@ -361,10 +376,10 @@ class Tuples(Layout):
 
     parts: Sequence[Layout]
 
-    def proves(self, value: Any, seen: list[int]) -> bool:
+    def row(self, value: Any, seen: list[int]) -> Any:
         if type(value) is not tuple or len(value) != len(self.parts):
-            return False
-        return all(part.proves(item, seen) for part, item in zip(self.parts, value, strict=True))
+            raise Unproven
+        return [part.row(item, seen) for part, item in zip(self.parts, value, strict=True)]
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(tuple, values) and set(map(len, values)) == {len(self.parts)}
@@ -381,6 +396,13 @@ class Tuples(Layout):
             return super().unpack(column, size)
         parts = zip(self.parts, column[1], strict=True)
         return list(zip(*(part.unpack(one, size) for part, one in parts), strict=True))
+
+
+def _check_container(kind: type, value: Any, seen: list[int]) -> None:
+    if type(value) is not kind and plain_class(value) is not kind:
+        raise Unproven
+    if type(value) in (list, dict, set):
+        seen.append(id(value))
 
 
 def _lengths(containers: list[Any]) -> Column:
@@ -416,28 +438,31 @@ class _Fields(Layout):
     kind: type
     fields: Mapping[str, Layout]
     has_identity: bool
+    inherits_hooks: bool
+    """True if cattrs may convert this class like one of its bases, and not field by field."""
     is_simple: bool
     """False if the class runs code of its own when an object is restored, which proves nothing."""
     may_have_extras: bool
     """True if a proof must look for attributes that are no fields."""
-    _proofs: Sequence[tuple[str, frozenset[type], Callable[..., bool]]] = field(init=False)
+    _parts: Sequence[tuple[str, frozenset[type], Callable[..., Any]]] = field(init=False)
 
-    @_proofs.default
-    def _proofs_of_fields(self) -> Any:
-        return [(name, layout.scalars, layout.proves) for name, layout in self.fields.items()]
+    @_parts.default
+    def _parts_of_fields(self) -> Any:
+        return [(name, layout.scalars, layout.row) for name, layout in self.fields.items()]
 
-    def proves(self, value: Any, seen: list[int]) -> bool:
+    def row(self, value: Any, seen: list[int]) -> Any:
         if type(value) is not self.kind or not self.is_simple:
-            return False
+            raise Unproven
+        if self.may_have_extras and not vars(value).keys() <= self.fields.keys():
+            raise Unproven
         if self.has_identity:
             seen.append(id(value))
-        for name, scalars, proves in self._proofs:
+        row = {}
+        for name, scalars, row_of in self._parts:
             part: Any = getattr(value, name, ...)
-            if (kind := type(part)) in scalars and (kind is not str or part.isascii()):
-                continue  # most fields end here, without a call
-            if not proves(part, seen):
-                return False
-        return not self.may_have_extras or vars(value).keys() <= self.fields.keys()
+            is_plain = (kind := type(part)) in scalars and (kind is not str or part.isascii())
+            row[name] = part if is_plain else row_of(part, seen)  # most fields need no call
+        return self.form.plain(value) if self.inherits_hooks else row
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values)
@@ -472,6 +497,10 @@ class Records(_Fields):
 @frozen
 class Models(_Fields):
     """Objects of a pydantic model. One more column has the optional fields that were given."""
+
+    def row(self, value: Any, seen: list[int]) -> Any:
+        row = super().row(value, seen)
+        return row if self.inherits_hooks else with_given(row, value, required_fields(self.kind))
 
     def _split(self, values: list[Any], *, verify: bool) -> Column:
         contents = list(map(vars, values))  # a model's attributes are slow to read

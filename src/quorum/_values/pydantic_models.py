@@ -75,6 +75,12 @@ def writes_given() -> bool:
     return _writes_given.get()
 
 
+def with_given(plain: dict[str, Any], model: Any, required: set[str]) -> dict[str, Any]:
+    """Add to the converted fields of a model which of the optional ones were given."""
+    given = model.model_fields_set - required
+    return plain | {GIVEN: sorted(given)} if given and writes_given() else plain
+
+
 def without_given(plain: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a model that another release wrote, for a class that is no model."""
     return {name: value for name, value in plain.items() if name != GIVEN}
@@ -97,6 +103,7 @@ def is_simple_model(kind: Any) -> bool:
     )
 
 
+@per_type
 def required_fields(kind: Any) -> set[str]:
     """Return the names of the fields that have no default."""
     return {name for name, default in model_defaults(kind).items() if default is None}
@@ -193,10 +200,7 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
 
     def to_plain(model: Any) -> dict[str, Any]:
         plain = {name: hooks.plain(getattr(model, name)) for name, hooks in fields().items()}
-        given = model.model_fields_set - required
-        if given and writes_given():
-            plain[GIVEN] = sorted(given)
-        return plain
+        return with_given(plain, model, required)
 
     def to_typed(plain: Mapping[str, Any]) -> Any:
         hooks = fields()

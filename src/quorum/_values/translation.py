@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
@@ -412,10 +411,11 @@ def read_answer(plain: Any, typed: Callable[[Any], T], schema: Callable[[], Sche
 
     Unknown fields are then left out, and an enum gets an object for each unknown member.
     """
-    with suppress(Exception):  # if this fails, translate first; a real error is then raised again
+    try:
         return typed(plain)
-    with from_other_release():
-        return typed(Translator(None, schema()).translate(plain))
+    except Exception:  # noqa: BLE001 - translate first; a real error is then raised again
+        with from_other_release():
+            return typed(Translator(None, schema()).translate(plain))
 
 
 def read_request(plain: Any, sender: bytes, own: Schema) -> Any:

@@ -150,6 +150,13 @@ def tags_of(members: Sequence[Any]) -> dict[Any, str]:
     return tags
 
 
+def tagged(wrappers: Mapping[Any, str], tags: Mapping[Any, str], member: Any, plain: Any) -> Any:
+    """Add the tag of a member to its converted value, if it needs one."""
+    if member in wrappers:
+        return {wrappers[member]: plain}
+    return {tags[member]: None, **plain} if member in tags else plain
+
+
 def needs_hooks(kind: Any) -> bool:
     """Return whether this type stands for a union that is not left to cattrs."""
     is_union = (get_origin(kind) or kind) in (Union, UnionType, Sequence)
@@ -195,10 +202,7 @@ class _Union:
             if self._is_own_scalar(value):
                 return value
             member = self._member_for(value)
-        plain = self._hooks_of(member).plain(value)
-        if member in self._wrappers:
-            return {self._wrappers[member]: plain}
-        return {self._tags[member]: None, **plain} if member in self._tags else plain
+        return tagged(self._wrappers, self._tags, member, self._hooks_of(member).plain(value))
 
     def typed(self, plain: Any) -> Any:
         if plain.__class__ is dict or isinstance(plain, Mapping):

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import trio
+from attrs import define
 from outcome import Error, Maybe
 
 from quorumkit._bridge.callers import (
@@ -110,9 +111,16 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             if future.cancelled():
                 continue  # `portal.cancel` may reach the call only after it has been sent
             try:
-                call.start(partial(self._end_call, partial(self._reply, future), call.writes))
+                call.start(_FutureReply(self, future, call.writes))
             except Exception as error:  # noqa: BLE001 - raised where the caller waits
                 self._reply(future, Error(error))
+
+    def settle(self, future: asyncio.Future[Any], result: Maybe[Any], *, writes: bool) -> None:
+        """Pass on the result of a submitted call, from the trio thread."""
+        if type(result) is Error:
+            self._end_call(partial(self._reply, future), writes, result)
+        else:
+            self._reply(future, result)
 
     def _refuse_submitted(self, refusal: Any) -> None:
         for _, future in self._take_submitted():
@@ -156,6 +164,18 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     def _end_gathering(self) -> None:
         self._is_gathering = False
         self.portal.flush()
+
+
+@define
+class _FutureReply:
+    """The `Reply` of a submitted call. Nested `partial`s would keep the garbage collector busy."""
+
+    callers: AsyncioCallers
+    future: asyncio.Future[Any]
+    writes: bool
+
+    def __call__(self, result: Maybe[Any]) -> None:
+        self.callers.settle(self.future, result, writes=self.writes)
 
 
 def _reply_singly(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
