@@ -63,7 +63,7 @@ def columns_accept_subclasses(patch):
 @broken(Named(LAYOUTS + "test_an_argument_with_an_attribute_that_is_no_field_is_refused"))
 def every_record_is_proven(patch):
     """An argument loses an attribute that is no field."""
-    patch.setattr("quorum._values.layouts.Records.proves", lambda *_: True)
+    patch.setattr("quorum._values.layouts.Records.row", lambda it, value, _: it.form.plain(value))
 
 
 @broken(Named(LAYOUTS + "test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest"))

@@ -571,11 +571,11 @@ class Replicated(StateMachine, Generic[S]):
     def _calls_own_code(self, payload: bytes) -> bool:
         try:
             calls = map(split_credential, filter(None, split_calls(payload) or [payload]))
-            names = {call[0] for _caller, call in calls}
-            paths = [self._commands[name].path for name in names - RELEASE_ENTRIES]
+            names = (call[0] for _caller, call in calls)  # the first one usually decides
+            paths = (self._commands[name].path for name in names if name not in RELEASE_ENTRIES)
+            return any(is_own(type(part_of(self._initial, path))) for path in paths)
         except (cbor2.CBORDecodeError, LookupError, TypeError):
             return True
-        return any(is_own(type(part_of(self._initial, path))) for path in paths)
 
     def _next_moment(self, index: Index, stamp: int) -> Moment:
         if self.number:

@@ -200,18 +200,18 @@ class Converter(Cbor2Converter):
     def _stored_record_hook(self, annotation: Any) -> Callable[[Mapping[str, Any], Any], Any]:
         """Return the hook for a class that runs code of its own; see `stored_records`."""
         kind = get_origin(annotation) or annotation
-        hooks = {name: self._field_hooks(annotation, name) for name in field_names(kind) or ()}
-        hints = {name: field_hint(annotation, name) for name in hooks}
+        hints = {name: field_hint(annotation, name) for name in field_names(kind) or ()}
+        typed_of = cache(lambda name: self._hooks(hints[name]).typed)  # it may refer to itself
         scalars = {name: hint if hint in _AS_DECODED else None for name, hint in hints.items()}
         make = record_maker(kind)
 
         def read(plain: Mapping[str, Any], _: Any) -> Any:
             if GIVEN in plain:
                 plain = without_given(plain)
-            if unknown := plain.keys() - hooks.keys():
+            if unknown := plain.keys() - hints.keys():
                 raise ForbiddenExtraKeysError("", kind, unknown)
             typed = {
-                name: value if type(value) is scalars[name] else hooks[name].typed(value)
+                name: value if type(value) is scalars[name] else typed_of(name)(value)
                 for name, value in plain.items()
             }
             return make(typed)

@@ -3,6 +3,7 @@
 import dataclasses
 from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag, IntEnum, StrEnum
@@ -22,17 +23,19 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, create_model
 from typing_extensions import TypedDict
 
-from quorum import command
+from quorum import command, register_type
 from quorum._objects.commands import CommandMethod
 from quorum._values.active_schema import ActiveSchema, encode_schemas
 from quorum._values.column_digest import digest_of
 from quorum._values.column_format import column_of, plain_of
 from quorum._values.columns import ATOMS, Columns
 from quorum._values.conversion import Form
+from quorum._values.layouts import Unproven
 from quorum._values.object_graph import BLOCK, DEPTH_MAX, difference
 from quorum._values.pydantic_models import values_only
 from quorum._values.schema import Schema
 from quorum._values.shared_objects import shared_places
+from quorum._values.tuples import dumps_with_tuples
 from quorum.lowlevel import Replicated
 
 Status = StrEnum("Status", ["OPEN", "PAID"])
@@ -161,8 +164,10 @@ def check_both_paths(kind, value):
     form, columns, schema = Form(kind), Columns(kind), Schema.of_type(kind)
     arrives = unless_refused(lambda: not difference(value, form.arrives(value), DEPTH_MAX))
     seen: list[int] = []
-    if columns.proves(value, seen):
+    with suppress(Unproven):
+        row = columns.row(value, seen)
         assert arrives
+        assert cbor2.dumps(row) == dumps_with_tuples(form.plain(value))
         assert (len(set(seen)) < len(seen)) == bool(shared_places(value))
     column = unless_refused(lambda: decoded(columns.pack(value)))
     if column is not None:
@@ -173,6 +178,7 @@ def check_both_paths(kind, value):
             digest = digest_of(column_of(form.plain(value)), schema)
             for one in (value, columns.unpack(column)):
                 assert digest == digest_of(columns.pack(one, verify=False), schema)
+            assert digest == digest_of(columns.pack(value), schema)
 
 
 def test_each_class_of_the_table_is_tried():
@@ -202,6 +208,14 @@ def test_both_paths_agree_for_any_type(data):
 def test_an_ancient_time_keeps_the_name_of_its_zone():
     """Otherwise a restarted server would have another digest."""
     check_both_paths(datetime, datetime(26, 1, 1, tzinfo=timezone(timedelta(0), "Z")))
+
+
+def test_a_record_inherits_the_conversion_of_a_registered_base():
+    """The decoder would not understand a row with its fields."""
+    base = type("Figure", (), {})
+    square = dataclasses.make_dataclass("Square", [("side", int)], bases=(base,))
+    register_type(base, int, lambda it: vars(it)["side"], square)
+    assert method_of(square).plain_arguments([[square(2)]], {}) == {"values": [2]}
 
 
 # Everyday records take the fast path.
