@@ -1,7 +1,7 @@
 """Copies the result of a query for a caller in the server's process.
 
-`deepcopy` takes each record and each time apart with the pickle protocol, which would be nearly
-half the cost of a local read. So everyday classes are copied here, and only the rest is left to it.
+`deepcopy` sends every record and `datetime` through the pickle protocol, which would be nearly half
+the cost of a local read. This module copies common classes directly and leaves the rest to it.
 """
 
 from __future__ import annotations

@@ -397,7 +397,7 @@ class CommandMethod:
         """Decode the arguments of a logged command; missing ones keep their defaults."""
         forms = self._forms
         if plain.keys() == forms.keys():
-            return {name: forms[name].typed(each) for name, each in plain.items()}
+            return {name: form.typed(plain[name]) for name, form in forms.items()}
         if not plain.keys() >= self._required:
             raise TypeError(f"it needs {sorted(self._required)}")
         typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}

@@ -113,8 +113,8 @@ class _Checker:
         return depth < ROW_DEPTH_MAX and all(self.proves(one, mutable, depth + 1) for one in value)
 
     def _new_proof(self, kind: type) -> Callable[[Any, list[int]], object]:
-        is_untyped = PLAIN_CLASSES.get(kind, kind) in (*SCALARS, list, dict)
-        if not is_untyped and (self._is_open or kind in self._annotated):
+        is_known = kind in SCALARS or self._is_open or kind in self._annotated
+        if is_known and PLAIN_CLASSES.get(kind, kind) not in (list, dict):
             with suppress(TypeError):  # an unsupported class
                 return Columns(kind, for_rows=True).row
         return Columns(Any).row

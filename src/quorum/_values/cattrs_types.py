@@ -236,7 +236,8 @@ class Converter(Cbor2Converter):
         if value.__class__ is kind or kind is Final:
             return value
         if isinstance(kind, EnumType):
-            return _choice(value, kind)
+            member = _members(kind).get(value) if type(value) in (str, int) else None
+            return _choice(value, kind) if member is None else member
         # An int stays one in a float field, as in Python.
         return value if isinstance(value, int) and kind in (int, float) else kind(value)
 
@@ -350,8 +351,6 @@ def _lacks_arguments(kind: Any) -> bool:
 
 def _choice(plain: Any, kind: Any) -> Any:
     """Return a member of an enum or a `Literal`; see `from_other_release` for unknown ones."""
-    if type(plain) in (str, int) and isinstance(kind, EnumType) and plain in _members(kind):
-        return _members(kind)[plain]
     if isinstance(plain, list) and isinstance(kind, EnumType):  # a tuple is decoded as a list
         members: Any = kind
         for member in members:

@@ -347,8 +347,10 @@ class Dicts(Layout):
 
     def row(self, value: Any, seen: list[int]) -> Any:
         _check_container(self.kind, value, seen)
+        if not value:
+            return {}
         is_labelled = len(value) == 1 and (label_of(dict(value)) or is_mismatch(value))
-        if is_labelled or (value and not _is_safe_key(self.keys)):
+        if is_labelled or not _is_safe_key(self.keys):
             raise Unproven
         return {self.keys.row(key, seen): self.items.row(item, seen) for key, item in value.items()}
 
