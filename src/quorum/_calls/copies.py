@@ -13,9 +13,7 @@ from quorum._values.immutable import IMMUTABLE_TYPES
 from quorum._values.object_graph import field_names
 from quorumkit._caching import per_type
 
-_COPY_HOOKS: Final = frozenset(
-    {"__deepcopy__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"}
-)
+_PICKLE_HOOKS: Final = {"__new__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"}
 
 
 def copy_of(result: Any) -> Any:
@@ -37,7 +35,7 @@ def _copy(value: Any, memo: dict[int, Any]) -> Any:
         copy = memo[id(value)] = {}
         for key, item in value.items():
             copy[_copy(key, memo)] = _copy(item, memo)
-    elif _is_ordinary_record(kind):
+    elif _is_ordinary_record(kind) and not hasattr(value, "__deepcopy__"):
         copy = memo[id(value)] = object.__new__(kind)
         vars(copy).update({name: _copy(part, memo) for name, part in vars(value).items()})
     else:
@@ -47,6 +45,6 @@ def _copy(value: Any, memo: dict[int, Any]) -> Any:
 
 @per_type
 def _is_ordinary_record(kind: type) -> bool:
-    """Return True for a class with fields, of which `deepcopy` would only copy the `__dict__`."""
+    """Return True for a class with fields whose pickled state is just its `__dict__`."""
     own = {name for base in kind.__mro__[:-1] for name in vars(base)}
-    return field_names(kind) is not None and own.isdisjoint({*_COPY_HOOKS, "__new__", "__slots__"})
+    return field_names(kind) is not None and "__slots__" not in own and not own & _PICKLE_HOOKS

@@ -419,7 +419,8 @@ class CommandMethod:
         try:
             return cbor2.dumps(self._result_columns.row(result, []))
         except Unproven:
-            return self._encode_checked(result, self._result)
+            pass  # keep it out of the traceback of a TypeError
+        return self._encode_checked(result, self._result)
 
     def encode_answer(self, result: Any) -> bytes:
         """Like `encode_result`, but values that do not match their annotations are labelled."""
