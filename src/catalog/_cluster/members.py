@@ -49,7 +49,7 @@ class KnownAgents:
 
     @property
     def bootstrapped(self) -> list[Address]:
-        """The addresses of the other living servers that take part in Raft."""
+        """The addresses of the other live servers that take part in Raft."""
         return [
             one.address
             for name, one in self.present.items()
@@ -70,7 +70,7 @@ class KnownAgents:
         await self._wakeup.wait()
 
     def wake(self) -> None:
-        """End all calls of `wait_change`."""
+        """Wake all callers of `wait_change`."""
         self._wakeup.set()
         self._wakeup = trio.Event()
 

@@ -80,7 +80,7 @@ class Layout:
         return False
 
     def pack(self, values: list[Any], *, verify: bool) -> Column:
-        """Return the column of a block. With `verify`, raise unless it comes back unchanged."""
+        """Return the column of a block. With `verify`, raise unless it survives a round trip."""
         fits = self.fits(values)
         if verify and not fits:
             with suppress(Unproven):
@@ -122,7 +122,7 @@ def _are_containers(kind: type, values: list[Any]) -> bool:
 
 @frozen
 class Atoms(Layout):
-    """A class whose values all come back unchanged."""
+    """A class whose values all survive a round trip."""
 
     kind: type
 
@@ -153,7 +153,7 @@ class Scalars(Atoms):
 
 @frozen
 class Texts(Scalars):
-    """CBOR refuses surrogates. They are not proven, so that the error names their place."""
+    """CBOR rejects surrogates. They are not proven, so that the error names their place."""
 
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not str:

@@ -1,4 +1,4 @@
-"""`catalog history` and `catalog top`: the web page's data in a terminal."""
+"""`catalog history` and `catalog top`: the web UI's data in a terminal."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
     while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
         height -= 1
     if (tolerance := overview["failure_tolerance"]) is not None:
-        raft += f", servers that may still fail: {tolerance}"
+        raft += f", failure tolerance: {tolerance}"
     now = _local(overview["time_ms"], "%T")
     lines = [f"{overview['datacenter']} at {now}: {raft}"]
     for one in tables:
@@ -198,7 +198,7 @@ def _leader(overview: dict[str, Any]) -> str:
 
 
 def fitted(line: str, columns: int) -> str:
-    """Return a line that fits the terminal; a longer one ends after a whole word, with dots."""
+    """Fit a line to the terminal, truncating it at a word boundary with an ellipsis."""
     if len(line) <= columns:
         return line
     words = line[: columns - 3].rpartition(" ")[0].rstrip()

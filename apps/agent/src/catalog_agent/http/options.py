@@ -58,7 +58,7 @@ class Options:
 
 
 def read_options(query: Mapping[str, Sequence[str]], headers: Mapping[str, str]) -> Options:
-    """Return the options of a request; of a repeated parameter the last value counts.
+    """Return a request's options; if a parameter is repeated, the last value wins.
 
     Raises:
         ValueError: an option is not valid, contradicts another one, or is not supported.
@@ -124,7 +124,7 @@ def parse_number(text: str, *, what: str) -> int:
 
 
 def parse_bool(text: str, *, what: str) -> bool:
-    """Return the value of a text that Go's `ParseBool` accepts.
+    """Parse a boolean as Go's `ParseBool` does.
 
     Raises:
         ValueError: the text is something else.
