@@ -38,6 +38,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from functools import cached_property, lru_cache, partial, wraps
 from math import inf
+from types import MethodType
 from typing import Any, Generic, NamedTuple, TypeVar, cast, get_args, get_origin
 
 import cbor2
@@ -260,6 +261,8 @@ class Replicated(StateMachine, Generic[S]):
         schema = self.schema  # read it once, because the machine's thread may replace it
         if schema is None:
             return self._with_schemas(name, plain) or cbor2.dumps([name, plain])
+        if schema.is_own and not self.other_releases:
+            return cbor2.dumps([name, plain])
         if name not in schema:
             raise NotUpgraded(f"{command} is new in this release; {UNTIL_ALL}")
         try:
@@ -571,11 +574,11 @@ class Replicated(StateMachine, Generic[S]):
     def _calls_own_code(self, payload: bytes) -> bool:
         try:
             calls = map(split_credential, filter(None, split_calls(payload) or [payload]))
-            names = {call[0] for _caller, call in calls}
-            paths = [self._commands[name].path for name in names - RELEASE_ENTRIES]
+            names = (call[0] for _caller, call in calls)  # the first one usually decides
+            paths = (self._commands[name].path for name in names if name not in RELEASE_ENTRIES)
+            return any(is_own(type(part_of(self._initial, path))) for path in paths)
         except (cbor2.CBORDecodeError, LookupError, TypeError):
             return True
-        return any(is_own(type(part_of(self._initial, path))) for path in paths)
 
     def _next_moment(self, index: Index, stamp: int) -> Moment:
         if self.number:
@@ -698,6 +701,8 @@ class Replicated(StateMachine, Generic[S]):
         if self.listeners and not type(part).__module__.startswith("quorum."):
             self._changed.add(APPLICATION)
         method = getattr(part, found.attribute)
+        if part is self.state and getattr(method, "__func__", None) is found.command.wrapper:
+            method = MethodType(found.command.method, part)  # it would open the same transaction
         if self.is_guarded:
             call = self._call_of(found, admitted(self.state, caller), arguments, at)
             method = partial(run_as, call, method)
