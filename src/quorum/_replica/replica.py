@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from math import inf
 from random import Random
-from types import FunctionType, MethodType
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 from attrs import evolve
@@ -154,8 +154,7 @@ class Replica(Generic[S]):
         session = self._session
         batches = session.patient_writes if self._patient else session.writes
         request = encode_at_once(session.machine, call) or call
-        # A bound method is one object for the garbage collector, and a `partial` is three.
-        decode = MethodType(_decode_or_postpone, call.command)
+        decode = partial(_decode_or_postpone, call.command)
         return QueuedCall(batches, decode, request, call.command)
 
     async def do_or_undo(

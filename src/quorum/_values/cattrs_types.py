@@ -441,7 +441,7 @@ def _plain_datetime(moment: datetime) -> float | str:
 
 def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     if not isinstance(plain, str):
-        return _EPOCH + timedelta(0, plain)  # on Windows `fromtimestamp` fails before 1970
+        return _EPOCH + timedelta(seconds=plain)  # on Windows `fromtimestamp` fails before 1970
     text, _, name = plain.partition(" ")
     moment = datetime.fromisoformat(text)
     if zone := re.fullmatch(r"\[(.+)]([01])", name):
