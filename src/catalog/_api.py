@@ -303,8 +303,8 @@ class Catalog(BaseCatalog):
     async def transact(self, steps: Iterable[Step]) -> Outcome:
         """Run these steps in order, as one atomic transaction.
 
-        The result has a part for each step, with the values that it read or wrote. A read-only
-        transaction needs no log entry.
+        The result's `parts` has one item per step, with the values that it read or wrote. A
+        read-only transaction needs no log entry.
 
         Raises:
             Aborted: a step failed or was denied, and nothing changed. It is a `Refused`, whose

@@ -97,7 +97,7 @@ class KeptRow(facades.KeptRowFacade[ThreadCallers, T]):
         self.callers.run(lambda: self.inner.put(row))
 
     def wait_lost(self) -> None:
-        """Wait until the row is permanently lost. Useful in a block with nothing else to do."""
+        """Wait until the row is permanently lost. Use this to keep an idle `keep` block open."""
         self.callers.run(self.inner.wait_lost, writes=False)
 
 
@@ -267,7 +267,7 @@ class Event(Facade[ThreadCallers, trio.Event]):
     """An event of an agent, such as `Agent.left`."""
 
     def is_set(self) -> bool:
-        """Return whether it has happened."""
+        """Return whether the event is set."""
         return self.inner.is_set()
 
     wait = blocking(trio.Event.wait, writes=False)
@@ -299,7 +299,7 @@ class Agent(facades.AgentFacade, Catalog[agent.Agent]):
 
 
 def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
-    """Return the agent that a function of `on_leader` gets."""
+    """Return the agent that is passed to `on_leader` callbacks."""
     return Agent(ThreadCallers(portal, facades.ended), inner)
 
 

@@ -168,7 +168,8 @@ class TokenNotFound(PermissionDenied):
 class ServersNeeded(CatalogError):
     """The request requires servers, but the cluster is serverless.
 
-    Nothing was done, and a retry does not help. Start servers, and agents without `serverless`.
+    Nothing was done, and a retry does not help. Start servers, and run the agents without
+    `serverless`.
     """
 
 

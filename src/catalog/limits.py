@@ -156,7 +156,7 @@ def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, o
 
 
 def field_name(self: object, attribute: Attribute[Any]) -> str:
-    """Return `Class.field`, with which a validator begins its error."""
+    """Return `Class.field`, the prefix of a validator's error message."""
     return f"{type(self).__name__}.{attribute.name}"
 
 

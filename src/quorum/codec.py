@@ -1,4 +1,4 @@
-"""The encoding of a run (consecutive log entries), which the wire and the journal share.
+"""The encoding of a run (consecutive log entries), both on the wire and in the journal.
 
 The leader packs a run once, and followers write the bytes that they received. So `pack` and
 `unpack` both cache the bytes in `Entries.packed`.
@@ -10,8 +10,8 @@ The leader packs a run once, and followers write the bytes that they received. S
     lengths      u32 per entry
     payloads     concatenated
 
-A snapshot's mark is index, term, stamp and members_index, u64 each, the machine's version as u32,
-and then the configuration as encoded by `Members.to_bytes`. All numbers are little-endian.
+A snapshot's mark is index, term, stamp and members_index, u64 each, the state machine's version as
+u32, and then the configuration as encoded by `Members.to_bytes`. All numbers are little-endian.
 
 `unpack` checks only the format, not the order of terms. Every count is checked against the input's
 length before anything is allocated, so memory stays within a small multiple of the input.

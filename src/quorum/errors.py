@@ -274,7 +274,7 @@ class WrongCluster(ProtocolError):
 
 
 class StorageError(QuorumError):
-    """A disk operation failed, so the server stopped acknowledging. Fix the disk and restart."""
+    """A disk operation failed, so the server no longer accepts writes. Fix the disk and restart."""
 
 
 class DiskFull(StorageError):

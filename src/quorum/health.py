@@ -4,7 +4,7 @@ Any web framework can serve the two usual endpoints::
 
     live    Always 200; a blocked event loop simply does not respond. If the server fails, its
             `open_server` block raises: let that error terminate the process. Most web servers keep
-            running when their `lifespan` fails; see `docs/raft/event-loops.md` for what to do.
+            running when their `lifespan` fails; see `docs/raft/errors.md` for what to do.
     ready   readiness = check(server.statistics())
             200 if readiness.ready else 503, with attrs.asdict(readiness) as the body
 

@@ -1,7 +1,8 @@
 """The client side of `keep`. The server side is in `catalog._registry.kept`.
 
-A block treats its row as lost shortly before it can expire; see `quorumkit._tasks.leased`. An
-exclusive block is then cancelled. Any other block keeps renewing, and rewrites the row if needed.
+A `keep` block treats its row as lost shortly before it can expire; see `quorumkit._tasks.leased`.
+An exclusive block is then cancelled. Any other block keeps renewing, and rewrites the row if
+needed.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ class KeptRow(Generic[Row]):
             raise RowLost(lost)
 
     async def wait_lost(self) -> None:
-        """Wait until the row is permanently lost. Useful in a block with nothing else to do."""
+        """Wait until the row is permanently lost. Use this to keep an idle `keep` block open."""
         await self._block_ended.wait()
 
     async def put(self, row: Row) -> None:
@@ -100,7 +101,7 @@ class KeptRow(Generic[Row]):
 
     @asynccontextmanager
     async def block(self, nursery: trio.Nursery, random: Random) -> AsyncIterator[KeptRow[Row]]:
-        """Keep the row during a block; see `BaseCatalog.keep`."""
+        """Hold the row until the block exits; see `BaseCatalog.keep`."""
         try:
             await self._take(random)
             async with background_task(nursery, partial(self._keep, random)):

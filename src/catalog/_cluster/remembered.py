@@ -1,7 +1,7 @@
 """The cluster ID and member list that an agent persists.
 
-After a restart, the agent contacts the saved members if no seed responds. Each call names the
-member and the cluster ID, so a different agent that has taken over the address ignores it.
+After a restart, the agent contacts the saved members if no seed responds. Each request carries the
+member's name and the cluster ID, so a different agent that has taken over the address ignores it.
 """
 
 from __future__ import annotations

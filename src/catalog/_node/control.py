@@ -30,7 +30,7 @@ class AgentControl:
     @offered(repeatable=False)
     @needs(Need("agent", WRITE))
     async def leave(self, _caller: Caller) -> None:
-        """Make the agent leave and then stop, even if the caller is gone; see `Agent.leave`."""
+        """Make the agent leave and then stop, even if the caller disconnects; see `Agent.leave`."""
         done = trio.Event()
 
         async def leave_and_stop() -> None:

@@ -146,7 +146,7 @@ class _Calls:
         self._told_id, self._progress_at = serving.handshake.identity.id, -inf
 
     async def run(self, _hello: Hello, accept: Accept) -> None:
-        """Answer calls until the caller is gone, or has been idle for too long."""
+        """Serve calls until the caller disconnects or has been idle for too long."""
         channel = FrameStream(await accept(), codec.CALL_BYTES_MAX + codec.FRAMING_BYTES)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(channel.write)

@@ -175,7 +175,7 @@ class Servers:
     def following(
         self, linger: float, query: Callable[..., Reply[Any]], /, *args: Any, **kwargs: Any
     ) -> AbstractContextManager[Copy]:
-        """Keep the shared copy of a result current during a block, and `linger` seconds more."""
+        """Keep the shared copy of a result current until `linger` seconds after the block exits."""
         key = self.datacenter, self.token, query, args, *kwargs.items()
         return self.copies.reading(key, partial(Results, self, query, args, kwargs), linger)
 

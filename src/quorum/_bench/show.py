@@ -37,7 +37,7 @@ class Progress:
         self.done += 1
 
     def print(self, line: str) -> None:
-        """Print a result at once, in the place of the bar."""
+        """Print a result immediately, in place of the progress bar."""
         self.close()
         sys.stdout.write(line + "\n")
         sys.stdout.flush()

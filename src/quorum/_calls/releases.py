@@ -109,7 +109,7 @@ async def encode_call(
     read_barrier: Callable[[], Awaitable[object]],
     call: Write,
 ) -> bytes:
-    """Return `Replicated.encode_call`, after a read barrier if the machine may be outdated.
+    """Return `Replicated.encode_call`, after a read barrier if the state machine may be outdated.
 
     A server that lags, or has just restarted, may not know the active release. The first command of
     a new cluster waits until the leader has recorded the cluster's first release.

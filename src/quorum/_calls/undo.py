@@ -67,7 +67,7 @@ class Claims:
 
 @asynccontextmanager
 async def open_claims(timeout: float) -> AsyncIterator[Claims]:  # noqa: ASYNC109 - for each claim
-    """Run the tasks of claims for as long as the block, and at most `CLOSE_SECONDS` longer."""
+    """Run the claims' tasks until the block exits, and at most `CLOSE_SECONDS` longer."""
     async with shielded_tasks() as nursery:
         claims = Claims(nursery, timeout)
         try:

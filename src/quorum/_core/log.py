@@ -84,7 +84,7 @@ class Log:
 
     @property
     def version(self) -> int:
-        """The newest version of the machine that is in the log, committed or not."""
+        """The newest version of the state machine that is in the log, committed or not."""
         return self._versions[-1][1]
 
     def members_at(self, index: Index) -> Members:

@@ -58,7 +58,7 @@ NO_VERSION = 0
 """The version that a follower reports while it needs the leader's state (`extensions.repair`)."""
 
 VERSION_MAX = (1 << 32) - 1
-"""The highest version of a machine."""
+"""The highest version of a state machine."""
 
 NAME_BYTES_MAX = 255
 """UTF-8 bytes in the name of a server or cluster."""

@@ -7,7 +7,7 @@
    waits until a majority has responded. Rounds are numbered, and a response to an earlier round
    proves nothing. All reads of one step share a round, of AppendEntries or of the cheaper messages
    in `confirmation`.
-4. Once the machine has applied up to the read's index, the read may look at the state.
+4. Once the state machine has applied up to the read's index, the read may look at the state.
 
 A follower asks the leader for steps 1 to 3 and does step 4 itself. If the leader and that follower
 are a majority, as they are among three voters, the request itself replaces the round of step 3.

@@ -290,7 +290,7 @@ class Sessions(StateMachine):
         return results
 
     def snapshot(self) -> SnapshotData:
-        """Return a canonical snapshot of sessions and machine, in chunks if the machine's is."""
+        """Return a canonical snapshot of sessions and state, chunked if the inner snapshot is."""
         rows = [session.row(key) for key, session in self._sessions.items()]
         table = session_image.pack(Image(self._limits, self._clock, tuple(rows)))
         inside = self.machine.snapshot()

@@ -36,7 +36,7 @@ SnapshotData: TypeAlias = bytes | Iterable[bytes]
 """A serialized state: either bytes, or lazily produced chunks (ideally up to 1 MiB each)."""
 
 VERSIONS_MAX: Final = 10_000
-"""The highest version that a machine may declare, since an upgrade passes through each one."""
+"""The highest version that a state machine may declare: an upgrade passes through each one."""
 
 
 class StateMachine(ABC):
@@ -270,7 +270,7 @@ def switch_version(
 
 
 def resume_version(machine: StateMachine, version: int, index: Index) -> None:
-    """Report each version up to the snapshot's (at `index`) to a machine, before restoring.
+    """Report each version up to the snapshot's (at `index`) to a state machine, before restoring.
 
     A migration in `upgrade` may fail here, because it meets a state that is about to be replaced.
     The snapshot already has its effect, so that does not stop the server.
@@ -295,7 +295,7 @@ def resume_version(machine: StateMachine, version: int, index: Index) -> None:
 
 
 def check_version(machine: StateMachine, version: int, index: Index) -> None:
-    """Raise `MachineTooOld` if a machine does not support the version at entry `index`."""
+    """Raise `MachineTooOld` if a state machine does not support the version at entry `index`."""
     if version > machine.version:
         raise MachineTooOld(
             f"from entry {index} on the cluster uses version {version} of the machine's commands, "
@@ -413,6 +413,6 @@ def restore_bytes(machine: StateMachine, snapshot: bytes) -> None:
 
 
 def snapshot_bytes(machine: StateMachine) -> bytes:
-    """Return the snapshot of a machine in one piece."""
+    """Return the snapshot of a state machine in one piece."""
     data = machine.snapshot()
     return data if isinstance(data, bytes) else b"".join(data)

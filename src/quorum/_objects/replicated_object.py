@@ -15,7 +15,8 @@ arguments and the state, but no clock, randomness or file. A method that needs t
 number takes a `Moment`.
 
 **The snapshot** contains the fields of the class (attrs or dataclass), by name. A field whose value
-has commands of its own is a part of the machine: in the log its commands are named `field.command`.
+has commands of its own is a *part* of the state machine: in the log its commands are named
+`field.command`.
 
 **Releases.** Everything is written in the schema that the cluster has recorded (see
 `quorum._values.active_schema`). A new version calls the methods marked with `@migration`.

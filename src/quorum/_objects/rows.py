@@ -1,7 +1,7 @@
 """Delta encoding for results made of immutable rows: a server sends only the changed rows.
 
-A result qualifies if its annotation is a list, a tuple or a dict of immutable rows, or a plain
-record around one, such as `Page(rows, total)`. Rows are compared by identity, which is fast and
+A result qualifies if its annotation is a list, a tuple or a dict of immutable rows, or a simple
+class that wraps one, such as `Page(rows, total)`. Rows are compared by identity, which is fast and
 finds exactly the changed ones if the query returns the objects that the state holds.
 
 A *patch* consists of `quorumkit._differences` spans and an ordinary response containing only the

@@ -649,7 +649,7 @@ class Service:
 
 
 def describe_release(machine: StateMachine) -> str:
-    """Return the version of a machine, and a checksum of its types and of its commands' code."""
+    """Return a state machine's version, and a checksum of its types and its commands' code."""
     code = command_code_of(machine)
     identity = code.identity if code else 0
     return f"{machine.version} ({crc32(repr((machine.release, identity)).encode()):08x})"

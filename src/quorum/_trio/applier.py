@@ -63,19 +63,19 @@ entry often contains many commands.
 GATHER_SECONDS = 0.05
 """How long entries are collected for a state machine in a thread, while no caller waits for them.
 
-A follower then needs fewer calls to the thread, and the machine fewer transactions.
+A follower then needs fewer calls to the thread, and the state machine fewer transactions.
 """
 
 
 class _Started(NamedTuple):
-    """A run that the machine's thread is applying."""
+    """A run that the state machine's thread is applying."""
 
     entries: Entries
     job: Job[Sequence[Any]]
 
 
 class _Pause(NamedTuple):
-    """A request to leave the machine alone, between these two events."""
+    """A request to leave the state machine alone, between these two events."""
 
     begun: trio.Event
     ended: trio.Event
@@ -102,11 +102,11 @@ class Applier:
         on_unreadable_call: Callable[[UnreadableCall], None] = _reraise,
     ) -> None:
         self.index: Index = 0
-        """The machine has applied all entries up to this one."""
+        """The state machine has applied all entries up to this one."""
         self.has_state = True
         """False from `discard_state` until the leader's snapshot is restored."""
         self.is_settled = True
-        """False while the machine is being changed, so that its state is not that at `index`."""
+        """False while the state machine is being changed and so does not match `index`."""
         self._recorder = recorder
         self._host, self._machine = host, host.machine
         self._is_threaded = host.thread is not None
@@ -235,7 +235,7 @@ class Applier:
             self._digests.restored(SnapshotMark())
 
     async def wait(self, index: Index) -> None:
-        """Wait until the machine has applied the entry at `index`."""
+        """Wait until the state machine has applied the entry at `index`."""
         if self.index >= index:
             await trio.lowlevel.checkpoint()
             return

@@ -75,7 +75,7 @@ class Trial:
     """
 
     read: Callable[[Any], SnapshotData]
-    """Returns a machine's `state_digest` after one more byte: 1 if a snapshot would succeed."""
+    """Returns a state machine's `state_digest` after a flag byte: 1 if a snapshot would succeed."""
     request_snapshot: Callable[[], object]
     _can_be_saved: bool = True
 
@@ -141,7 +141,7 @@ class DigestTaker:
         return self.trial is not None and self._changed
 
     def applied(self, entries: Entries, results: Sequence[Any]) -> None:
-        """Note a run that the machine has applied."""
+        """Note a run that the state machine has applied."""
         self._index, self._stamp = entries.last, entries.stamps[-1]
         self._is_ordered = entries.payloads[-1] == COMPARE
         if entries.kinds.strip(_NOOP):
@@ -153,7 +153,7 @@ class DigestTaker:
                 self._results += crc32(b"".join([one for one in result if type(one) is bytes]))
 
     def restored(self, mark: SnapshotMark) -> None:
-        """Note a snapshot that the machine has restored."""
+        """Note a snapshot that the state machine has restored."""
         self._index = self._start = mark.index
         self._stamp, self._results, self._due = mark.stamp, 0, inf
         self._changed = True
@@ -223,7 +223,7 @@ class DigestTaker:
         return rested >= max(REPEAT_SECONDS_MIN, REPEAT_COSTS * self._cost)
 
     async def take(self) -> None:
-        """Take a digest of the machine as it is now. Apply nothing until this returns."""
+        """Take a digest of the state machine as it is now. Apply nothing until this returns."""
         if self._stamp >= self._due:
             self._due = inf
         if self._ended == inf:

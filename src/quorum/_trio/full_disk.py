@@ -51,7 +51,7 @@ class FullDisk:
         *,
         refuses: bool,
     ) -> None:
-        """`refuses` is false for a machine on disk: it knows best which commands need room."""
+        """`refuses` is false for an on-disk state machine, which knows what needs disk space."""
         self._core, self._applier, self._snapshots, self._inbox = core, applier, snapshots, inbox
         self._config, self._refuses = config, refuses
         self._ran_out = trio.Event()

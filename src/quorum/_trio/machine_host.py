@@ -1,16 +1,16 @@
 """Decides where a state machine runs, and where it keeps its state.
 
-An ordinary machine runs in the event loop, and its snapshots are in the storage. A machine that
-sets `in_thread` has a dedicated thread, which runs all calls to it in order.
+An ordinary state machine runs in the event loop, and its snapshots are in the storage. A state
+machine that sets `in_thread` has a dedicated thread, which runs all calls to it in order.
 
-A machine that is `OnDisk` has a thread too, and keeps its state in a subdirectory of the data
+A state machine that is `OnDisk` has a thread too, and keeps its state in a subdirectory of the data
 directory. In place of a snapshot the storage gets a *checkpoint*: a few bytes recording that the
 machine's own files durably contain the state up to this entry. Two rules make this crash-safe:
 
-1. The machine is synced before a checkpoint is saved, so the log retains every entry that the
+1. The state machine is synced before a checkpoint is saved, so the log retains every entry that the
    machine could lose.
-2. The machine gets entries and snapshots only when they are durable in the storage, so it is never
-   ahead of the log.
+2. The state machine gets entries and snapshots only when they are durable in the storage, so it is
+   never ahead of the log.
 """
 
 from __future__ import annotations
@@ -50,22 +50,22 @@ from quorumkit._system import open_file
 T = TypeVar("T")
 
 CHECKPOINT: Final = b"quorum.checkpoint/1\n"
-"""The data of the snapshot that stands for the state of a machine on disk."""
+"""The data of the snapshot that stands for the state of an on-disk state machine."""
 
 ON_DISK_SNAPSHOT_BYTES: Final = 16 << 20
-"""The default of `Config.snapshot_bytes` for a machine on disk, whose checkpoints are cheap."""
+"""The default `Config.snapshot_bytes` for on-disk state machines, whose checkpoints are cheap."""
 
 SHORT_SECONDS: Final = 0.005
-"""How long the event loop blocks for a call in the machine's thread, before it awaits the call.
+"""How long the event loop blocks for a call in the state machine's thread before awaiting it.
 
 Blocking saves a wake-up of the loop, and the thread need not compete for the GIL.
 """
 
 CLOSE_SECONDS_MAX: Final = 10.0
-"""Seconds that a stopping server waits for its machine's thread."""
+"""Seconds that a stopping server waits for its state machine's thread."""
 
 READERS_MAX: Final = 8
-"""Reads that may be queued in the machine's thread, ahead of a command. Other reads wait."""
+"""Reads that may be queued in the state machine's thread, ahead of a command. Other reads wait."""
 
 _REPAIR: Final = how_to_rejoin("its data directory")
 
@@ -81,12 +81,12 @@ class MachineHost:
             )
         self.machine = machine
         self.index: Index = 0
-        """The last entry that a machine on disk has applied.
+        """The last entry that an on-disk state machine has applied.
 
-        Only the machine's thread sets this.
+        Only the state machine's thread sets this.
         """
         self.directory: Path | None = None
-        """The folder of a machine on disk; None if its snapshots are in the storage."""
+        """The directory of an on-disk state machine; None if its snapshots are in the storage."""
         self.observer = OBSERVER.get()
         is_threaded = machine.in_thread and self.observer is None
         self.thread = WorkerThread("state machine") if is_threaded else None
@@ -98,7 +98,7 @@ class MachineHost:
     # Start and stop.
 
     async def open(self, storage: Storage) -> None:
-        """Open a machine on disk. Load the storage first, because that locks the data directory."""
+        """Open an on-disk state machine. Load the storage first, to lock the data directory."""
         if self._on_disk is None:
             return
         self.directory = storage.state_directory
@@ -123,15 +123,16 @@ class MachineHost:
         self.index = self._on_disk.open(self.directory)
 
     def adapt(self, config: Config) -> Config:
-        """Return the settings, with a shorter log if the machine is on disk."""
+        """Return the settings, with a shorter log if the state machine is on disk."""
         if self.directory is None or config.snapshot_bytes != Config().snapshot_bytes:
             return config
         return evolve(config, snapshot_bytes=ON_DISK_SNAPSHOT_BYTES)
 
     def mark_in(self, found: Recovered) -> SnapshotMark | None:
-        """Return the mark of the last entry that a machine on disk has applied.
+        """Return the mark of the last entry that an on-disk state machine has applied.
 
-        Return None if the machine is in memory, is empty, or is older than the storage's snapshot.
+        Return None if the state machine is in memory, is empty, or is older than the storage's
+        snapshot.
         """
         if self.directory is None:
             return None
@@ -156,7 +157,7 @@ class MachineHost:
         )
 
     async def close(self) -> None:
-        """Wait for the call in progress, and close a machine on disk."""
+        """Wait for the call in progress, and close an on-disk state machine."""
         if self.thread is None:
             return self._close()
         closing = self.thread.start(self._close)
@@ -172,7 +173,7 @@ class MachineHost:
     # Calls.
 
     async def call(self, function: Callable[[], T], *, is_awaited: bool = True) -> T:
-        """Call a function where the machine runs, after all calls that were made before.
+        """Call a function where the state machine runs, after all calls that were made before.
 
         With `is_awaited`, the event loop blocks for up to `SHORT_SECONDS` to get the result sooner.
         Pass False if no caller waits for it, so that a follower's replies are not delayed.
@@ -185,7 +186,7 @@ class MachineHost:
         return await job.result()
 
     async def look(self, function: Callable[[], T]) -> T:
-        """Call a function that only reads a machine that has a thread."""
+        """Call a function that only reads a state machine that has a thread."""
         assert self.thread is not None
         async with self._readers:  # so that commands wait for a bounded number of reads
             return await self.thread.start(function).result()
@@ -193,7 +194,7 @@ class MachineHost:
     # Machines on disk.
 
     def sync(self, index: Index) -> None:
-        """Make a machine on disk durable as of this entry. Call this where the machine runs."""
+        """Make an on-disk state machine durable as of this entry. Call this in its thread."""
         if self._on_disk is None or self.directory is None:
             return
         try:
@@ -218,7 +219,7 @@ class MachineHost:
             )
 
     async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
-        """Freeze a view of a machine on disk; return its index, and a function that opens it."""
+        """Freeze a view of an on-disk state machine; return its index and an opener function."""
         machine, directory = self._on_disk, self.directory
         assert machine is not None
         assert directory is not None
@@ -239,7 +240,7 @@ class MachineHost:
 
 
 async def is_checkpoint(snapshot: StoredSnapshot) -> bool:
-    """Return whether a snapshot is only a reference to a machine's on-disk state."""
+    """Return whether a snapshot is only a reference to a state machine's on-disk state."""
     return snapshot.size == len(CHECKPOINT) and await snapshot.read(0, snapshot.size) == CHECKPOINT
 
 
@@ -265,7 +266,7 @@ def _copy(write: Callable[[Path], None], path: Path) -> BinaryIO:
 
 
 class _Exported:
-    """A `StoredSnapshot` that a machine on disk has opened. It has one reader at a time."""
+    """A `StoredSnapshot` that an on-disk state machine has opened. It has one reader at a time."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file, self.size = file, file.seek(0, os.SEEK_END)

@@ -1,7 +1,7 @@
 """Lets `quorum.testing.simulate` see what a server does with its state machine.
 
 A server with an observer does nothing that depends on real time, so its run is deterministic for a
-given seed: its machine gets no thread, and the observer replaces digest comparison.
+given seed: its state machine gets no thread, and the observer replaces digest comparison.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Observer(Protocol):
         ...
 
     def restored(self, machine: StateMachine, index: Index) -> None:
-        """Note the snapshot that the machine has restored."""
+        """Note the snapshot that the state machine has restored."""
         ...
 
 

@@ -2,8 +2,8 @@
 
 Commands change such a state in place (see `is_large`), so it cannot be read while they run. A
 forked child process has its own copy of the state, so commands can continue in the parent. Where
-forking is disabled or unsafe, a thread reads the machine's `quick_copy`. If there is none, it reads
-the original, and no command is applied until the thread is done.
+forking is disabled or unsafe, a thread reads the state machine's `quick_copy`. If there is none, it
+reads the original, and no command is applied until the thread is done.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Offloader:
     async def read_machine(
         self, read: Callable[[StateMachine], bytes], machine: StateMachine
     ) -> SnapshotData:
-        """Like `run`, but use the machine's `quick_copy` rather than making commands wait."""
+        """Like `run`, but use the state machine's `quick_copy` rather than making commands wait."""
         if not (self._fork and can_fork()) and (copy := machine.quick_copy()) is not None:
             return map(read, [copy])  # the thread that takes the chunks does the work
         return await self.run(partial(read, machine))

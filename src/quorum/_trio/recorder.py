@@ -5,10 +5,10 @@ that alone proves little, because many commands return None, so it also contains
 While the state is small and writes are infrequent, every write gets a digest. Otherwise the record
 uses the digests that the `DigestTaker` takes about a second after a write.
 
-A single server takes the digest before it responds. In a cluster, a server responds first: an
-earlier digest would protect nothing, because after a crash the next leader may be a follower that
-has not applied the write yet. But the digest is never put off past the next write. Only digests
-reveal a changed setting or library, so a whole burst of writes could otherwise be rewritten
+A single-server cluster takes the digest before it responds. Otherwise a server responds first:
+an earlier digest would protect nothing, because after a crash the next leader may be a follower
+that has not applied the write yet. But the digest is never put off past the next write. Only
+digests reveal a changed setting or library, so a whole burst of writes could otherwise be rewritten
 silently.
 """
 

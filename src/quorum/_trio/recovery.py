@@ -117,7 +117,7 @@ async def finish_recovery(
 
 
 async def _has_state_of_other_moment(host: MachineHost, storage: Storage, found: Recovered) -> bool:
-    """Return whether a machine on disk has an intact state that is not within the log.
+    """Return whether an on-disk state machine has an intact state that is not within the log.
 
     A file-level copy of a running server reads the journal earlier or later than that state.
     """
@@ -130,7 +130,7 @@ async def _has_state_of_other_moment(host: MachineHost, storage: Storage, found:
 
 
 async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, found: Recovered) -> None:
-    """Continue from the machine's own state, with the log's later entries if they follow it."""
+    """Continue from the state machine's own state, plus any log entries that follow on from it."""
     index, entries = host.index, found.entries
     log = Log(found.mark, entries, found.base_term)
     if entries.first <= index + 1 <= entries.last:

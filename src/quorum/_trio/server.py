@@ -140,7 +140,7 @@ class Server:
         self._loop.lease_reads.publish = publish
 
     async def look(self, function: Callable[[], T]) -> T:
-        """Call a function between two runs of commands, and return its result.
+        """Call a function between two batches of commands, and return its result.
 
         The function sees a consistent state. If the state machine is `in_thread`, the function runs
         outside the event loop and may be slow; otherwise it must not block. Call `read_barrier`

@@ -38,7 +38,7 @@ class SnapshotSender:
     inbox: Inbox
     counters: Counters
     export: Callable[[], Awaitable[tuple[SnapshotMark, StoredSnapshot]]] | None = None
-    """Makes the snapshot of a machine on disk, for which the storage has only a checkpoint."""
+    """Snapshots an on-disk state machine, for which the storage has only a checkpoint."""
     _transfers: dict[NodeId, trio.CancelScope] = field(factory=dict)
 
     def start(self, order: SendSnapshot, nursery: trio.Nursery) -> None:

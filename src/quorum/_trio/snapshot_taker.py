@@ -1,11 +1,11 @@
 """Takes snapshots of the state machine and saves them, while commands are applied.
 
-`StateMachine.snapshot` is called between two runs of commands, and the event loop is blocked
-meanwhile. A machine that returns chunks produces them in a storage thread, and a large state is
-read by the `Offloader`. A snapshot that cannot be taken or saved is not fatal: the log keeps
+`StateMachine.snapshot` is called between two batches of commands, and the event loop is blocked
+meanwhile. A state machine that returns chunks produces them in a storage thread, and a large state
+is read by the `Offloader`. A snapshot that cannot be taken or saved is not fatal: the log keeps
 everything since the last one, the error is logged, and the server retries after a delay.
 
-For a machine on disk a checkpoint is saved instead (see `quorum._trio.machine_host`).
+For an on-disk state machine a checkpoint is saved instead (see `quorum._trio.machine_host`).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ plus the time for its bytes at this rate.
 """
 
 CHECKPOINT_BYTES = 64 << 20
-"""The size that is assumed for the sync of a machine on disk, whose real size is unknown."""
+"""The size that is assumed for the sync of an on-disk state machine, whose real size is unknown."""
 
 
 @frozen(eq=False)
@@ -174,7 +174,7 @@ class SnapshotTaker:
             self._inbox.put(SnapshotRequested())
 
     def _chunks(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield the machine's chunks until the server stops; runs in a thread of the storage."""
+        """Yield the state machine's chunks until the server stops; runs in a storage thread."""
         size = 0
         while not self._closed:
             self.disk_work = None

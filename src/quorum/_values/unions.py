@@ -1,4 +1,4 @@
-"""Tells the members of a union apart in encoded values.
+"""Determines which member of a union an encoded value belongs to.
 
 Classes are recognized by their fields, and by the values of `Literal` fields. Where that is not
 possible, the encoding has one more key, the *tag*, which contains the name of the class. Any other

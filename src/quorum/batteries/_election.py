@@ -1,7 +1,7 @@
 """Leader election: runs a job in whichever single process holds a lock.
 
-async with leading(lock, job): ...   # in the background, for as long as the block
-await lead(lock, job)                # in this task, until the job has ended
+async with leading(lock, job): ...   # in the background, until the block exits
+await lead(lock, job)                # in this task, until the job finishes
 
 The holder need not be the Raft leader, so the job keeps running across Raft elections.
 
@@ -121,8 +121,8 @@ def leading(
     """Campaign for the lock in the background, and run `job(token)` whenever elected.
 
     The block is entered immediately. On exit, the job is cancelled and awaited, and the lock is
-    released. With asyncio and threads, you can use `open()` and `close()` instead of a block. If
-    the job itself calls `close()`, it is cancelled in that call under asyncio, and gets a
+    released. With asyncio and threads, you can use `open()` and `close()` instead of a `with`
+    block. If the job itself calls `close()`, it is cancelled in that call under asyncio, and gets a
     `RuntimeError` in a thread.
 
     If the job raises, the traceback is logged and another process takes over; this process rejoins

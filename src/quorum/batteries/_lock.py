@@ -382,7 +382,7 @@ class _LockReference:
         await self._do_eventually(self._kind.release, token)
 
     async def release_after_block(self, token: Token) -> None:
-        """Release the lock in the background, when its block in asyncio or a thread has ended."""
+        """Release the lock in the background, when its block in asyncio or a thread has exited."""
 
         async def release(lock: Any) -> None:
             while token.is_used_elsewhere:  # noqa: ASYNC110 - another thread changes it
@@ -501,7 +501,7 @@ async def _hold(
 async def hold_acquired(
     locks: TrioLock, name: str, number: int, lease: float, asked: float
 ) -> AsyncIterator[Token]:
-    """Like `hold`, for a lock that another command has acquired, which was sent at `asked`."""
+    """Like `hold`, for a lock already acquired by a command that was sent at time `asked`."""
     one = _LockReference(locks, name, "", lease)
     if (holder := await _refresh(one, number, asked)) is None:
         raise LeaseLost(f"the lock with token {number} was taken before its block ran: begin again")

@@ -41,13 +41,13 @@ _COMPUTED: Final = object()
 
 
 def size_of(value: Any) -> int:
-    """Return about the bytes that a value has in a command or a result."""
+    """Estimate a value's size in a command or a result, in bytes."""
     contents, records = _measure(value)
     return contents + records * RECORD_BYTES
 
 
 def size_in_result(item: Any) -> int:
-    """Return at least the bytes of an item in the list that the running command returns.
+    """Return an upper bound on an item's size in the list that the running command returns.
 
     Defaults count here. The result has the active schema, so two releases agree on it.
     """

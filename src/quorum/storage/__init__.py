@@ -187,7 +187,7 @@ class Storage(Protocol):
 
 
 def check_complete(storage: Storage) -> None:
-    """Raise `ConfigError` if a part of `Storage` is missing, which a server may need only later."""
+    """Raise `ConfigError` if any `Storage` member is missing, even one that is needed later."""
     required = [name for name in vars(Storage) if not name.startswith("_")]
     if missing := [name for name in required if not hasattr(storage, name)]:
         raise ConfigError(

@@ -115,7 +115,7 @@ class Layout:
     fill_bytes: int = FILL_BYTES
     accepts_copy: bool = False
     """Accept what a copy of a running server may lack: the end of the journal, and the snapshot of
-    a machine on disk. This is only for a recovery."""
+    an on-disk state machine. This is only for a recovery."""
 
 
 def segment_name(number: int) -> str:
@@ -376,7 +376,7 @@ class JournalFiles:
         return recovery, recovered
 
     def _check_active_snapshot(self, name: str, names: Sequence[str]) -> None:
-        """Refuse a missing one. A machine on disk can be recovered from its own files instead."""
+        """Reject a missing snapshot. An on-disk state machine can recover from its own files."""
         layout, has_state = self._layout, STATE_FOLDER in names
         if name in names:
             with closing(self._disk.open(layout.directory / name)) as source:

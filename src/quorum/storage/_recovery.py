@@ -3,7 +3,7 @@
 Segments are read in order. The first record of a segment is its *opening*: it names the server that
 owns the journal, and repeats the state at the end of the previous segments. It also continues the
 chain of records, so a segment that is missing, is truncated or belongs to another journal is
-detected. A crash can have torn a write only in the last segment: for each other segment, the
+detected. Only the last segment can contain a torn write: for every earlier segment, the
 opening of the next one proves which record was its last. `SegmentWriter.resume` erases a torn
 write.
 """

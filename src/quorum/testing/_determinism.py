@@ -31,14 +31,14 @@ CAUSES: Final = (
 
 
 def opened(machine: StateMachine) -> StateMachine:
-    """Return a machine. If it is `OnDisk`, open it first, without a directory."""
+    """Return a state machine. If it is `OnDisk`, open it first, without a directory."""
     if isinstance(machine, OnDisk):
         machine.open(None)
     return machine
 
 
 def state_bytes(machine: StateMachine) -> bytes:
-    """Return bytes that are equal for equal states. The files of a machine on disk are not."""
+    """Return bytes that are equal for equal states, unlike an on-disk state machine's files."""
     if isinstance(machine, OnDisk) and machine.has_digest:
         data = machine.state_digest()
         return data if isinstance(data, bytes) else b"".join(data)

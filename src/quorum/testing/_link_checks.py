@@ -202,7 +202,7 @@ async def carries_every_message(make: LinkFactory, config: Config = DEFAULTS) ->
 
 
 async def carries_the_present_identity(make: LinkFactory, config: Config = DEFAULTS) -> None:
-    """Each message has its sender's identity, which changes while a cluster is founded."""
+    """Each message has its sender's identity, which changes during bootstrap."""
     async with running(make, config, "ann", "bob") as (ann, bob):
         first = ann.mailbox.identity
         stages = first, evolve(first, proposed_id="c" * 16), evolve(first, cluster_id="c" * 16)

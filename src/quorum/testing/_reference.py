@@ -1,4 +1,4 @@
-"""Compares the replicas of a simulated run with a machine that applies each command once.
+"""Compares the replicas of a simulated run with a state machine that applies each command once.
 
 That machine, the reference, never restarts and never restores a snapshot. It receives each entry
 individually, as soon as any server has applied it, whereas the servers receive runs of any length.

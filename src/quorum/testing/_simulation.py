@@ -76,7 +76,7 @@ def simulate(
         workload: one iteration of a client's work, run repeatedly. It should raise (`assert`) on an
             impossible result. `ProposalError`, `SessionExpired`, `Stopped`, `LeaseLost` and
             `trio.TooSlowError` only abort the current iteration, even when raised from a nursery.
-        invariant: called with the machine or the object after every command and every restored
+        invariant: called with the state machine or object after each command and each restored
             snapshot; raises or returns False if the state is impossible.
         outcome: called at the end of each run with the machines or objects of all servers, and the
             clients' notes (`Client.notes`); raises or returns False if they are wrong.

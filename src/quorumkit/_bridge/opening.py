@@ -1,4 +1,4 @@
-"""Context managers that also have `open` and `close`, for programs that cannot use a block.
+"""Context managers that also have `open` and `close`, for programs that cannot use `with`.
 
 An entered context manager stays open until it is closed or the interpreter exits. Python would
 otherwise close it silently when the program drops its last reference.

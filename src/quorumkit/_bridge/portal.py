@@ -225,7 +225,7 @@ class TrioThread:
 
     @contextmanager
     def open(self) -> Iterator[Future[Portal]]:
-        """Keep the thread running for as long as the `with` block; do not wait for its start."""
+        """Keep the thread running until the `with` block exits; do not wait for its start."""
         require_real_threads()
         process = os.getpid()
         with self._lock:
@@ -331,7 +331,7 @@ _THREAD: Final = PerProcess(TrioThread)
 
 
 def start_portal() -> AbstractContextManager[Future[Portal]]:
-    """Keep the trio thread of this process running for as long as the `with` block.
+    """Keep the trio thread of this process running until the `with` block exits.
 
     The thread may still be starting. An event loop must not block on that, so it gets a future.
     """

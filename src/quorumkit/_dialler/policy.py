@@ -97,7 +97,7 @@ class _Server:
     """Why the last attempt at each IP address failed."""
 
     def collect_lookup(self, now: float) -> None:
-        """Take the answer of the lookup, if that has ended."""
+        """Collect the lookup's result, if it has finished."""
         if self.lookup is None:
             return
         if self.lookup.answer.done():

@@ -108,7 +108,7 @@ class LeaseHolder:
                     return
 
     async def renew(self) -> bool:
-        """Renew once, retrying through an outage. Return False if the lease has ended."""
+        """Renew once, retrying through an outage. Return False if the lease is lost."""
         self._began, self.problem = trio.current_time(), "no leader has answered"
         while True:
             sent = trio.current_time()

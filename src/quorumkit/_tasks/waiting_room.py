@@ -20,7 +20,7 @@ class WaitingRoom:
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
-        """Run a block, which `send_away` may end with an error."""
+        """Run a `with` block that `send_away` can interrupt with an error."""
         with trio.CancelScope() as scope:
             self._waits[scope] = None
             try:

@@ -7,8 +7,8 @@ is dropped after it was sent lambda * log(n) times.
 The paper has one kind of update. With many failures, or many user events, important items would
 queue behind unimportant ones, so each item has a :class:`Priority`. Datagrams are filled in
 priority order, but :data:`TURNS` rotates which priority comes first. This prevents starvation: the
-newest item of each is in one of the next ``len(TURNS)`` datagrams, and a priority with t turns
-needs at most ``len(TURNS) / t`` times as many datagrams as it would need alone.
+newest item of each priority is in one of the next ``len(TURNS)`` datagrams, and a priority with t
+turns needs at most ``len(TURNS) / t`` times as many datagrams as it would need alone.
 
 The backlog holds only the newest update for each member, keyed by name; the member list decides
 which is newer. User events and queries have keys of their own. Items are encoded once, before they

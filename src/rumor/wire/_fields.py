@@ -1,8 +1,8 @@
-"""The fields of messages, gossip items, requests and replies, and a check for each of them.
+"""The fields of messages, gossip items, requests and replies, and their validators.
 
-For each kind there is a number on the wire, a class, and one check for each field of the class. A
-check returns the value for the class, or raises :class:`~rumor.ProtocolError`. Nothing is coerced:
-the string ``"5"`` is not a number, and neither is ``True``.
+Each message type has a numeric wire tag, a class, and one validator per field. A validator returns
+the field's value, or raises :class:`~rumor.ProtocolError`. Nothing is coerced: the string ``"5"``
+is not a number, and neither is ``True``.
 """
 
 from __future__ import annotations

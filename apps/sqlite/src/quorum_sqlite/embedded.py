@@ -75,7 +75,7 @@ def serve(
 
 @contextmanager
 def _child_process(settings: str) -> Iterator[None]:
-    """Run `quorum_sqlite.process`, which describes the messages, for as long as the block."""
+    """Run `quorum_sqlite.process`, which describes the messages, until the block exits."""
     owner, (ours, theirs) = os.getpid(), socket.socketpair()
     ours.settimeout(None)  # the application may have set a default
     with ours, ours.makefile(encoding="utf-8") as answers:

@@ -2,7 +2,7 @@
 
 An SQLite connection sends its requests to the Unix socket in the server's directory. A request is
 a `REQUEST`, and only `WRITE` is followed by a page. A reply is a `REPLY`, followed by the reason
-for an error, the numbers of some pages, and these pages. Pages are numbered from 0.
+for an error, a list of page numbers, and the contents of those pages. Pages are numbered from 0.
 """
 
 from __future__ import annotations

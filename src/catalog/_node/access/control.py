@@ -108,7 +108,7 @@ class AccessControl:
         return self._checked(request, token, await self._bearer(request, token))
 
     def on_change(self, token: str, changed: Callable[[], None]) -> AbstractContextManager[None]:
-        """During a block within a call, report each change of the caller's token."""
+        """Report each change to the caller's token until the block exits. Use within a call."""
         return self._known.listening(token, lambda _bearer: changed())
 
     async def answer(

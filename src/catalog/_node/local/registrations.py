@@ -40,7 +40,7 @@ SERVICE_MAINTENANCE = "_service_maintenance:"
 NODE_MAINTENANCE = "_node_maintenance"
 """The ID of a node's maintenance check, as in Consul."""
 SERVICE_VACATED = "_service_vacated:"
-"""The prefix of the check that makes a service critical which no longer has its address."""
+"""The prefix of the critical check for a service that no longer listens at its address."""
 ABSENT_MAX = 1024
 """The absent services whose draining or maintenance is remembered; the oldest is forgotten."""
 

@@ -35,7 +35,7 @@ def first_index_of(cluster_id: ClusterId) -> Index:
 
 
 def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
-    """Raise `WrongCluster` if the sender belongs to a cluster that was founded separately."""
+    """Raise `WrongCluster` if the sender belongs to a cluster that was bootstrapped separately."""
     if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
         raise WrongCluster(
             f"{sender} belongs to the cluster with ID {theirs.cluster_id}, this server to the one "

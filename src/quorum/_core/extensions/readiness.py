@@ -40,8 +40,8 @@ def _may_differ(state: State) -> bool:
 def note_pace(state: State) -> None:
     """Measure whether the state machine keeps up with the cluster, in rounds (thesis 4.2.1).
 
-    The goal of a round is the cluster's commit index at its start. When the machine has applied
-    that index, the next round begins.
+    The goal of a round is the cluster's commit index at its start. When the state machine has
+    applied that index, the next round begins.
     """
     if state.applied >= state.pace_goal:
         state.pace_goal, state.pace_began = max(state.commit, state.leader_commit), state.now

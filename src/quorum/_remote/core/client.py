@@ -193,7 +193,7 @@ class ClientCore:
                 request.view.is_connected = request.is_long_poll = False
 
     def received(self, connection: ClientConnection, data: bytes, now: float) -> None:
-        """Take bytes from a server. No bytes mean that it has closed the connection."""
+        """Take bytes from a server. Empty data means end of file."""
         if connection not in self._connections:
             return
         greeting = connection.greeting

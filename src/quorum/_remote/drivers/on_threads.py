@@ -53,7 +53,7 @@ class _Socket:
         self.connection.is_full = bool(self.unsent)
 
     def receive(self) -> bytes | None:
-        """Return None if nothing has come, and no bytes if the connection has ended."""
+        """Return None if nothing has arrived, and empty bytes at end of file."""
         try:
             return self.socket.recv(READ_BYTES)
         except BlockingIOError:

@@ -175,7 +175,7 @@ async def _receive(stream: trio.abc.Stream) -> bytes:
 async def open_driver(
     core: ClientCore, open_stream: OpenStream | None
 ) -> AsyncIterator[TrioDriver]:
-    """Run a client for as long as the block. It still works while a cancelled block cleans up."""
+    """Run a client until the block exits. It still works while a cancelled block cleans up."""
     async with shielded_tasks() as nursery:
         driver = TrioDriver(core, nursery, open_stream)
         try:

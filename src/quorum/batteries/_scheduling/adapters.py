@@ -51,7 +51,7 @@ def open_with_asyncio_job(
 
     @asynccontextmanager
     async def enter(_itself: object) -> AsyncIterator[None]:
-        # The lock lasts until the job has ended, however long it takes to clean up.
+        # The lock lasts until the job finishes, however long it takes to clean up.
         in_loop = UserLoop(cleanup_seconds=inf).adapt(_call_in_asyncio)
 
         async def call(run: Run) -> None:

@@ -2,7 +2,7 @@
 
 The demo starts each of its processes through this module, with the arguments `MODULE ARGUMENT...`.
 A demo that is killed with SIGKILL cannot stop its children, so they must exit by themselves. Their
-standard input is a pipe from the demo, which every system closes when the demo exits.
+standard input is a pipe from the demo, which the operating system closes when the demo exits.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Resolves a name to records from the catalog.
 
 DNS uses stale reads, which any server can answer: resolving names without a leader matters more
-than the last tenth of a second of freshness. Critical and terminating instances are omitted.
+than the last tenth of a second of freshness. Critical and draining instances are omitted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tokens: `/v1/acl/token...`, and the agent's own: `/v1/agent/token/...`."""
+"""Endpoints for ACL tokens (`/v1/acl/token...`) and agent tokens (`/v1/agent/token/...`)."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ class Parser:
         self._request, self._head_bytes = Incoming(), 0
 
     def on_url(self, part: bytes) -> None:
-        """Take a part of the target."""
+        """Receive a chunk of the request target."""
         self._request.target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
@@ -123,7 +123,7 @@ class Parser:
         return None
 
     def on_body(self, part: bytes) -> None:
-        """Take a part of the body."""
+        """Receive a chunk of the body."""
         self._request.body.append(part)
         self._held_bytes = 0
 

@@ -86,7 +86,7 @@ class Head:
 
 @frozen
 class AgentReport:
-    """When an agent started, and all problems that it has now."""
+    """When an agent started, and its current problems."""
 
     started_ms: int
     problems: tuple[Problem, ...]
