@@ -39,6 +39,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from functools import cached_property, lru_cache, partial, wraps
 from math import inf
+from types import MethodType
 from typing import Any, Generic, NamedTuple, TypeVar, cast, get_args, get_origin
 
 import cbor2
@@ -109,6 +110,7 @@ from quorumkit._behaviours import (
     OLDEST_LIBRARY_VERSION,
     run_at_library_version,
 )
+from quorumkit._error_codes import ErrorCode, with_code
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -260,6 +262,8 @@ class Replicated(StateMachine, Generic[S]):
         schema = self.schema  # read it once, because the machine's thread may replace it
         if schema is None:
             return self._with_schemas(name, plain) or cbor2.dumps([name, plain])
+        if schema.is_own and not self.other_releases:
+            return cbor2.dumps([name, plain])
         if name not in schema:
             raise NotUpgraded(f"{command} is new in this release; {UNTIL_ALL}")
         try:
@@ -358,7 +362,8 @@ class Replicated(StateMachine, Generic[S]):
             text = f"{kind} has no command {name!r:.100}"
             if fields:
                 text += f", but a field has: use `part(lambda it: it.{'.'.join(fields[0])})`"
-            raise TypeError(f"{text}. If a new release adds it, all servers must run that first")
+            text += ". If a new release adds it, all servers must run that first"
+            raise with_code(TypeError(text), ErrorCode.UNKNOWN_METHOD)
         return self._commands[name][:2]
 
     @property
@@ -570,11 +575,11 @@ class Replicated(StateMachine, Generic[S]):
     def _calls_own_code(self, payload: bytes) -> bool:
         try:
             calls = map(split_credential, filter(None, split_calls(payload) or [payload]))
-            names = {call[0] for _caller, call in calls}
-            paths = [self._commands[name].path for name in names - RELEASE_ENTRIES]
+            names = (call[0] for _caller, call in calls)  # the first one usually decides
+            paths = (self._commands[name].path for name in names if name not in RELEASE_ENTRIES)
+            return any(is_own(type(part_of(self._initial, path))) for path in paths)
         except (cbor2.CBORDecodeError, LookupError, TypeError):
             return True
-        return any(is_own(type(part_of(self._initial, path))) for path in paths)
 
     def _next_moment(self, index: Index, stamp: int) -> Moment:
         if self.number:
@@ -697,6 +702,8 @@ class Replicated(StateMachine, Generic[S]):
         if self.listeners and not type(part).__module__.startswith("quorum."):
             self._changed.add(APPLICATION)
         method = getattr(part, found.attribute)
+        if part is self.state and getattr(method, "__func__", None) is found.command.wrapper:
+            method = MethodType(found.command.method, part)  # it would open the same transaction
         if self.is_guarded:
             call = self._call_of(found, admitted(self.state, caller), arguments, at)
             method = partial(run_as, call, method)

@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from dataclasses import InitVar
 from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from decimal import Context, Decimal
-from enum import Enum, EnumType
+from enum import Enum, EnumType, Flag
 from fractions import Fraction
 from functools import cache, lru_cache
 from heapq import merge
@@ -117,7 +117,7 @@ class Converter(Cbor2Converter):
 
     def __init__(self) -> None:
         super().__init__(
-            detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
+            detailed_validation=False, unstruct_collection_overrides={AbstractSet: sorted_rows}
         )
         configure_converter(self)
         untyped = untyped_hooks(cache(self._hooks), self.unstructure)
@@ -200,18 +200,18 @@ class Converter(Cbor2Converter):
     def _stored_record_hook(self, annotation: Any) -> Callable[[Mapping[str, Any], Any], Any]:
         """Return the hook for a class that runs code of its own; see `stored_records`."""
         kind = get_origin(annotation) or annotation
-        hooks = {name: self._field_hooks(annotation, name) for name in field_names(kind) or ()}
-        hints = {name: field_hint(annotation, name) for name in hooks}
+        hints = {name: field_hint(annotation, name) for name in field_names(kind) or ()}
+        typed_of = cache(lambda name: self._hooks(hints[name]).typed)  # it may refer to itself
         scalars = {name: hint if hint in _AS_DECODED else None for name, hint in hints.items()}
         make = record_maker(kind)
 
         def read(plain: Mapping[str, Any], _: Any) -> Any:
             if GIVEN in plain:
                 plain = without_given(plain)
-            if unknown := plain.keys() - hooks.keys():
+            if unknown := plain.keys() - hints.keys():
                 raise ForbiddenExtraKeysError("", kind, unknown)
             typed = {
-                name: value if type(value) is scalars[name] else hooks[name].typed(value)
+                name: value if type(value) is scalars[name] else typed_of(name)(value)
                 for name, value in plain.items()
             }
             return make(typed)
@@ -236,7 +236,8 @@ class Converter(Cbor2Converter):
         if value.__class__ is kind or kind is Final:
             return value
         if isinstance(kind, EnumType):
-            return _choice(value, kind)
+            member = _members(kind).get(value) if type(value) in (str, int) else None
+            return _choice(value, kind) if member is None else member
         # An int stays one in a float field, as in Python.
         return value if isinstance(value, int) and kind in (int, float) else kind(value)
 
@@ -350,19 +351,25 @@ def _lacks_arguments(kind: Any) -> bool:
 
 def _choice(plain: Any, kind: Any) -> Any:
     """Return a member of an enum or a `Literal`; see `from_other_release` for unknown ones."""
-    if type(plain) in (str, int) and isinstance(kind, EnumType) and plain in _members(kind):
-        return _members(kind)[plain]
     if isinstance(plain, list) and isinstance(kind, EnumType):  # a tuple is decoded as a list
         members: Any = kind
         for member in members:
             if cbor2.dumps(CONVERTER.unstructure(member)) == cbor2.dumps(plain):
                 return member
     try:
-        return _CHOICES.structure(plain, kind)
+        return _known_choice(plain, kind)
     except (ValueError, KeyError, CattrsError) as error:
         if not _accepts_unknown_members.get():
             raise ValueError(f"{plain!r:.100} is no member of {kind}") from error
     return _unknown_member(kind, plain) if isinstance(kind, EnumType) else plain
+
+
+def _known_choice(plain: Any, kind: Any) -> Any:
+    member = _CHOICES.structure(plain, kind)
+    # Early releases of Python 3.11, such as Debian 12's, drop a flag's unknown bits silently.
+    if isinstance(member, Flag) and member.value != plain:
+        raise ValueError("the flag has unknown bits")
+    return member
 
 
 @cache
@@ -380,7 +387,7 @@ def _unknown_member(kind: Any, value: Any) -> Any:
     return member
 
 
-def _sorted(items: Iterable[Any]) -> list[Any]:
+def sorted_rows(items: Iterable[Any]) -> list[Any]:
     """Sort a large set in runs, because no other thread runs during one call of `sorted`."""
     rest = iter(items)
     runs = [sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps)]
@@ -392,7 +399,7 @@ def _sorted(items: Iterable[Any]) -> list[Any]:
 def _plain_list(kind: Any, converter: Any) -> Callable[[Any], Any]:
     """Sort a set that a command has stored in place of a list, or else the digests would differ."""
     items = iterable_unstructure_factory(kind, converter, list)
-    return lambda value: _sorted(items(value)) if plain_class(value) is set else items(value)
+    return lambda value: sorted_rows(items(value)) if plain_class(value) is set else items(value)
 
 
 def _has_unhashable_keys(kind: Any) -> bool:
@@ -427,14 +434,14 @@ def _plain_datetime(moment: datetime) -> float | str:
         return f"{moment.isoformat()} [{key}]{moment.fold}"
     if moment.fold and STORED_FOLDS.is_active():
         return f"{moment.isoformat()} {moment.tzname() or ''}{_FOLD}"
-    if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
+    if moment.utcoffset() == UTC.utcoffset(None) and moment.year in _TIMESTAMP_YEARS:
         return moment.timestamp()
     return f"{moment.isoformat()} {moment.tzname() or ''}"
 
 
 def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     if not isinstance(plain, str):
-        return _EPOCH + timedelta(seconds=plain)  # on Windows `fromtimestamp` fails before 1970
+        return _EPOCH + timedelta(0, plain)  # on Windows `fromtimestamp` fails before 1970
     text, _, name = plain.partition(" ")
     moment = datetime.fromisoformat(text)
     if zone := re.fullmatch(r"\[(.+)]([01])", name):
@@ -534,7 +541,7 @@ def _plain_decimal(value: Any) -> Any:
 
 
 def _typed_decimal(plain: Any) -> Decimal | int:
-    if isinstance(plain, Decimal | int):  # `sum([])` stays an int, as in a float field
+    if isinstance(plain, (Decimal, int)):  # `sum([])` stays an int, as in a float field
         return plain
     return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(str(plain))
 

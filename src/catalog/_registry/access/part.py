@@ -10,8 +10,10 @@ and the methods about its own enforcement, and sends all other calls to the prim
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, NoReturn, TypeVar
+from weakref import ref
 
 from attrs import Factory, define
 
@@ -41,6 +43,7 @@ from catalog._unchecked import evolve_unchecked
 from catalog.errors import DISABLED, IN_PRIMARY, NO_TOKEN, PermissionDenied, Refusal, Refused
 from quorum.batteries import Table
 from quorumkit._behaviours import COPIED_TOKENS_CAN_CHANGE, RESTORES_KEEP_PROTECTION
+from quorumkit._error_codes import ErrorCode, with_code
 
 Named = TypeVar("Named", Policy, AccessRole)
 
@@ -60,6 +63,10 @@ _NOBODY: Final = quorum.caller_of("")
 _ANONYMOUS: Final = quorum.caller_of(ANONYMOUS.secret)
 _UNATTACHED: Final = Authorizer()
 _READ_ACL: Final = Need("acl", READ)
+_LAST_CHECK: Final[ContextVar[tuple[ref[quorum.Call], Bearer] | None]] = ContextVar(
+    "last_check", default=None
+)
+"""The query that was just checked and its token, so that the query need not resolve it again."""
 
 
 def _needs_of_others(_tokens: object, accessor: str) -> list[Need]:
@@ -140,6 +147,8 @@ class Tokens:
 
         Raises `TokenNotFound` if the token does not exist.
         """
+        if not accessor and (bearer := _checked_bearer()) is not None:
+            return bearer
         return self._bearer(self._asked_for(accessor), self.modes[""])
 
     # Commands. Each returns its index, or raises `Refused`.
@@ -314,14 +323,17 @@ class Tokens:
         if (mode := self._mode_to_check()) is None:
             turns_on = call.method is Tokens.set_enforcement and _TURNED_OFF in self.modes
             if is_about_tokens and not turns_on:
-                raise PermissionDenied(DISABLED)
+                raise with_code(PermissionDenied(DISABLED), ErrorCode.ACCESS_DISABLED)
             return
         if is_about_tokens and mode.primary and call.method not in _ANSWERED_BY_SECONDARIES:
             if call.method is Tokens.set_token and call.arguments["token"].local:
                 raise PermissionDenied(f"local tokens exist only in {mode.primary}")
-            raise PermissionDenied(f"{IN_PRIMARY}{mode.primary}")
+            denial = PermissionDenied(f"{IN_PRIMARY}{mode.primary}")
+            raise with_code(denial, ErrorCode.IN_PRIMARY, mode.primary)
         request = _request_of(call)
         checked = self._identify(call.caller, mode, request)
+        if not call.is_command and not mode.report_only:
+            _LAST_CHECK.set((ref(call), checked.bearer))
         # Agents resolve tokens for the calls that they answer, and log those calls themselves.
         if (needed := wanted()) or call.method is not Tokens.resolve:
             _authorizer().check(request, checked, needed)
@@ -343,9 +355,10 @@ class Tokens:
         """Return the permissions of the running call. No clock is read, so all servers agree."""
         if not key or (mode := self.modes.get("")) is None:
             return UNRESTRICTED
-        token = self._by_hash(key) or (self._by_hash(_ANONYMOUS) if mode.report_only else None)
-        # A command is applied also if its token was deleted after the check.
-        bearer = Bearer("") if token is None else self._bearer(token, mode)
+        if (bearer := _checked_bearer()) is None:
+            token = self._by_hash(key) or (self._by_hash(_ANONYMOUS) if mode.report_only else None)
+            # A command is applied also if its token was deleted after the check.
+            bearer = Bearer("") if token is None else self._bearer(token, mode)
         if mode.report_only and quorum.lowlevel.attachment() is not None:
             report = partial(_authorizer().report, _request_of(quorum.current_call()))
             return CheckedCaller(bearer, report_only=True, report=report)
@@ -422,11 +435,13 @@ class Tokens:
     def _not_found(self) -> PermissionDenied:
         """Return the error for an unknown token, in Consul's words."""
         if "" in self.bootstraps or self.modes[""].primary:
-            return PermissionDenied(NO_TOKEN)
-        return PermissionDenied(
-            "ACL system must be bootstrapped before making any requests that require "
-            f"authorization: {NO_TOKEN}"
-        )
+            text = NO_TOKEN
+        else:
+            text = (
+                "ACL system must be bootstrapped before making any requests that require "
+                f"authorization: {NO_TOKEN}"
+            )
+        return with_code(PermissionDenied(text), ErrorCode.UNKNOWN_TOKEN)
 
 
 _ANSWERED_BY_SECONDARIES: Final = (Tokens.resolve, Tokens.set_enforcement, Tokens.accept_primary)
@@ -458,6 +473,12 @@ def _check_reset(last_bootstrap: int | None, reset: int | None) -> None:
 
 def _authorizer() -> Authorizer:
     return quorum.lowlevel.attachment() or _UNATTACHED
+
+
+def _checked_bearer() -> Bearer | None:
+    """Return the token of the running query, if its check has resolved it."""
+    last = _LAST_CHECK.get()
+    return last[1] if last is not None and last[0]() is quorum.current_call() else None
 
 
 def _request_of(call: quorum.Call) -> Request:
