@@ -45,6 +45,7 @@ from catalog.errors import (
     CatalogError,
     Indeterminate,
     NoPath,
+    Overloaded,
     PermissionDenied,
     ProtocolError,
     Unavailable,
@@ -68,6 +69,8 @@ SILENCE_SECONDS: Final = 7.0
 """The contact counts as lost if a reply is so much later than that."""
 LEADER_SECONDS: Final = 3.0
 """The first read waits so long for a leader. Then a server without one may answer."""
+AFTER_QUEUE: Final = ReadOptions(Consistency.STALE, after=0, wait=30.0)
+"""A read that returns as soon as its watch has left the queue in `catalog._servers.copies`."""
 RETRY_SECONDS: Final = (0.1, 2.0)
 """The first and the longest pause after an error."""
 VIEWS_MAX: Final = 64
@@ -251,12 +254,14 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         except ConnectionLost as error:
             heard_at = error.heard_at
             raise
+        except Overloaded:  # polling would slow down the queue that this subscription waits in
+            options = AFTER_QUEUE
         except ProtocolError:  # the agent runs 0.6, or did so a moment ago
-            self._follows_at = trio.current_time() + WAIT_SECONDS_MAX
+            options, self._follows_at = STALE, trio.current_time() + WAIT_SECONDS_MAX
         finally:
             self._contact = self._current_at(min(heard_at, self._heard_at()))
             self._following_since = inf
-        return await _within(SILENCE_SECONDS, self._fetch(STALE))
+        return await _within(options.wait_seconds + SILENCE_SECONDS, self._fetch(options))
 
     def _take(self, rows: tuple[Row, ...], index: int, *, is_new: bool = False) -> None:
         """Replace the rows, and pass on the difference. With `is_new`, pass on all of them."""

@@ -346,6 +346,8 @@ async def _follow(
 
     with trio.move_on_after(FOLLOW_SECONDS):
         await copy.until(is_watching)
+    if not copy.begun.is_set():
+        raise Overloaded("many watches are starting, and this one is still queued; try again")
     if not is_watching():
         with trio.move_on_after(FOLLOW_SECONDS):
             return await ask()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from math import inf
 from random import Random
 
@@ -16,7 +17,7 @@ from catalog._registry.calls import Reply
 from catalog._registry.keys.values import KeyChange
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Change, ChangeKind, Instance, Node, Service, View
-from catalog._servers.servers import Servers
+from catalog._servers.servers import Results, Servers
 from catalog.errors import NoPath, NoServers
 from catalog.testing import open_cluster
 from quorumkit._tasks.nursery import background_task
@@ -310,6 +311,34 @@ async def test_idle_subscriptions_take_one_request_at_a_time(cluster, monkeypatc
 
         assert Services.lookup not in reads
         assert all(web.connected and web.age < 6 for web in (one, other))
+
+
+async def test_subscriptions_do_not_poll_while_their_watches_are_queued(
+    monkeypatch, autojump_clock
+):
+    """On a busy agent, the polls would keep the queue from draining. `age` shows the wait."""
+    reads, ask, next_result = [], Servers._ask, Results._next
+
+    def counted(self, options, query, *arguments):
+        reads.append(query)
+        return ask(self, options, query, *arguments)
+
+    async def slow(self, route):
+        await trio.sleep(1)
+        return await next_result(self, route)
+
+    monkeypatch.setattr("catalog._servers.copies.STARTING_MAX", 1)
+    monkeypatch.setattr(Servers, "_ask", counted)
+    monkeypatch.setattr(Results, "_next", slow)
+    async with open_cluster(servers=1, clients=0) as cluster, AsyncExitStack() as stack:
+        client = await stack.enter_async_context(cluster.connect("s1"))
+        webs = [await stack.enter_async_context(client.subscribe(f"web-{n}")) for n in range(10)]
+        await trio.sleep(7)
+        oldest = max(web.age for web in webs)
+        await trio.sleep(7)
+
+        assert reads.count(Services.lookup) <= 2 * len(webs)
+        assert all(web.connected and web.age < oldest for web in webs)
 
 
 @pytest.mark.long
