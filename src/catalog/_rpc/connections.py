@@ -233,13 +233,20 @@ class Connections:
         return result if isinstance(result, Reply) else codec.decode_result(call.offer, result)
 
     async def send_to_any(
-        self, addresses: Callable[[], Iterable[Address]], call: AgentCall, hold: float
+        self,
+        addresses: Callable[[], Iterable[Address]],
+        call: AgentCall,
+        hold: float,
+        *,
+        on_send: Callable[[Address], None] = lambda _address: None,
     ) -> Any:
         """Send a call to one of several agents. After a failure, keep trying for `hold` seconds."""
         deadline, pause = inf, pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
         while True:
             try:
-                return await self.send(await self.reach(list(addresses())), call)
+                address = await self.reach(list(addresses()))
+                on_send(address)
+                return await self.send(address, call)
             except (Unreachable, ConnectionLost) as error:
                 if isinstance(error, ConnectionLost) and not call.offer.repeatable:
                     raise

@@ -10,7 +10,8 @@ performs its own handshake. Nothing is forwarded to a third data centre.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from math import inf
 from random import Random
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ from catalog._cluster.members import KnownAgents
 from catalog._cluster.wan_names import wan_name
 from catalog._config.agent import AgentConfig
 from catalog._members import KeyAction, KeysReport
+from catalog._registry.calls import Reply
 from catalog._rpc.connections import NO_SERVER, Connections
 from catalog._rpc.network import REGISTRY, join_streams
 from catalog._rpc.offers import AgentCall, call_of, offered
@@ -43,6 +45,12 @@ LOOK_SECONDS: Final = 0.5
 """The longest age of the view of the other data centres by which a call is sent."""
 TUNNELS_MAX: Final = 1024
 """The clients of other data centres whose bytes one agent copies."""
+DEMOTED_MAX: Final = 1024
+"""The number of demoted servers that an agent remembers."""
+DEMOTE_SECONDS: Final = 10.0
+"""Stale replies demote a server at most this often, because its peers may be leaderless too."""
+SWITCH_SECONDS: Final = 0.5
+"""How long a call that demotes its server waits for a connection to another one."""
 
 
 class Wan:
@@ -58,8 +66,8 @@ class Wan:
     ) -> None:
         self._config, self._agents, self._connections = config, agents, connections
         self._pool = pool
-        self._leaderless: dict[str, Address] = {}
-        """By data centre: the server that found no leader. Perhaps it alone is cut off."""
+        self._demoted_at: dict[Address, float] = {}
+        """When each server last had no leader or no WAN link. It may be the only one cut off."""
         full = f"{config.name} has {TUNNELS_MAX} clients of other data centres"
         self._tunnels = Slots(TUNNELS_MAX, full)
         self._turn = random.randrange(1 << 16)
@@ -124,23 +132,15 @@ class Wan:
         _check_forwardable(call)
         there, hold = call.datacenter, self._config.hold if retry else 0.0
         if self._pool is None:
-            return await self._connections.send_to_any(self._gateways, call, hold)
-        pool, connections = self._pool, self._pool.network.connections
+            return await self._forward(self._connections, self._gateways, call, hold)
+        pool = self._pool
 
         def addresses() -> list[Address]:
-            found = [one.address for one in _servers(pool, there)]
-            return [one for one in found if one != self._leaderless.get(there)] or found
+            return [one.address for one in _servers(pool, there)]
 
         with _naming(there, servers := _servers(pool, there)):
             hold = hold if servers[0].alive else 0.0
-            try:
-                return await connections.send_to_any(addresses, call, hold)
-            except NoLeader:
-                self._leaderless[there] = await connections.reach(addresses())
-                raise
-            except NoServers:
-                self._leaderless.pop(there, None)
-                raise
+            return await self._forward(pool.network.connections, addresses, call, hold)
 
     def check_arrival(self, call: AgentCall) -> None:
         """Raise `ValueError` for a call at the WAN port that this server must not answer."""
@@ -179,6 +179,42 @@ class Wan:
             await self.open_stream(there, relayed=for_program) as far,
         ):
             await join_streams(await accept(), far)
+
+    async def _forward(
+        self,
+        connections: Connections,
+        addresses: Callable[[], list[Address]],
+        call: AgentCall,
+        hold: float,
+    ) -> Any:
+        """Send a call to the next hop. If that server seems cut off, later calls prefer another."""
+        asked: list[Address] = []
+        is_last_hop = self._pool is not None  # a gateway is not to blame for a missing leader
+
+        def demoted_at(address: Address) -> float:
+            return self._demoted_at.get(address, -inf)
+
+        def ranked() -> list[Address]:
+            return sorted(addresses(), key=demoted_at)
+
+        async def demote(address: Address) -> None:
+            if len(self._demoted_at) >= DEMOTED_MAX:
+                self._demoted_at.clear()
+            self._demoted_at[address] = trio.current_time()
+            # Calls prefer open connections, so the ranking alone would not move them.
+            with trio.move_on_after(SWITCH_SECONDS), suppress(Unavailable):
+                await connections.reach([one for one in ranked() if one != address], in_order=True)
+
+        try:
+            result = await connections.send_to_any(ranked, call, hold, on_send=asked.append)
+        except (NoLeader, NoPath) as error:
+            if asked and (is_last_hop or isinstance(error, NoPath)):
+                await demote(asked[-1])
+            raise
+        is_leaderless = is_last_hop and isinstance(result, Reply) and not result.known_leader
+        if is_leaderless and trio.current_time() >= demoted_at(asked[-1]) + DEMOTE_SECONDS:
+            await demote(asked[-1])
+        return result
 
     async def _open_next(
         self, connections: Connections, addresses: list[Address], there: str, *, relayed: bool

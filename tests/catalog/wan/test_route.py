@@ -17,6 +17,7 @@ from catalog import AgentConfig
 from catalog._callers import UNRESTRICTED
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
 from catalog._members import MemberHealth, Role
+from catalog._registry.calls import Reply
 from catalog._rpc.connections import NO_SERVER, Connections
 from catalog._rpc.errors import ConnectionLost, Unreachable
 from catalog._rpc.offers import call_of
@@ -54,7 +55,7 @@ class Script:
     def network(self):
         return SimpleNamespace(connections=self)
 
-    async def reach(self, addresses):
+    async def reach(self, addresses, *, in_order=False):
         errors = [self.answers.get(host) for host, _ in addresses]
         for address, error in zip(addresses, errors, strict=True):
             if not isinstance(error, Unreachable):
@@ -144,6 +145,32 @@ async def test_a_server_without_a_leader_is_the_last_to_be_asked_again(autojump_
     assert "yes" == await way.ask(READ)
 
 
+async def test_concurrent_failures_demote_only_the_server_that_was_asked(autojump_clock):
+    """The second failure does not count against the server that replaced it."""
+    way = wan_route(Script(answers={"near.b": NoLeader("no leader")}))
+
+    async def fail():
+        with pytest.raises(NoLeader):
+            await way.ask(READ)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(2):
+            nursery.start_soon(fail)
+
+    assert "yes" == await way.ask(READ)
+
+
+async def test_stale_reads_leave_an_isolated_server(autojump_clock):
+    """They return to it if it is the only survivor."""
+    stale = Reply(None, 1, known_leader=False)
+    script = Script(answers={"near.b": stale})
+    way = wan_route(script)
+    assert [stale, "yes"] == [await way.ask(READ) for _ in range(2)]
+    script.answers["far.b"] = Unreachable("gone")
+
+    assert stale == await way.ask(READ)
+
+
 async def test_agent_local_requests_are_refused(autojump_clock):
     """No request is sent."""
     script = Script()
@@ -174,6 +201,15 @@ async def test_a_client_agent_asks_a_server_with_a_wan_port(autojump_clock):
         assert "yes" == await way.ask(READ)
 
     assert ["s2"] * 5 == script.asked
+
+
+async def test_a_client_agent_leaves_a_server_whose_wan_link_is_cut(autojump_clock):
+    """Another server may still reach the data centre."""
+    way = neighbours(Script(answers={"s1": NoPath("cut")}), agent("s1"), agent("s2"))
+    with pytest.raises(NoPath):
+        await way.ask(READ)
+
+    assert "yes" == await way.ask(READ)
 
 
 async def test_a_data_centre_without_a_wan_pool_says_so(autojump_clock):
