@@ -73,7 +73,7 @@ class BootstrapState:
 
     @property
     def digest(self) -> str:
-        """The digest of the locked set for gossip, or "?" and that of the proposal, or empty."""
+        """The digest of the locked set for gossip, or "?" and the proposal's digest, or empty."""
         return f"?{_digest(self.proposal)}" if self.proposal else _digest(self.voters)
 
 
@@ -104,11 +104,11 @@ def advance(
 
     Args:
         state: the progress so far.
-        expect: the number of servers that bootstrap the cluster, including this one; 0: this server
-            only joins an existing cluster.
+        expect: the number of servers that bootstrap the cluster, including this one; 0 if this
+            server only joins an existing cluster.
         known: all servers of its data centre in gossip, including itself, failed ones, and those
             that have left.
-        cluster_id: the cluster that it has heard of; empty: none.
+        cluster_id: the cluster that it has heard of; empty if none.
         expects_call: a former cluster of this server calls it, or has not had the time to.
 
     """

@@ -143,7 +143,7 @@ def check_call(call: Call) -> None:
 
 
 def is_open(state: object) -> bool:
-    """Return whether this is a guarded object that checks nobody at present."""
+    """Return whether this is a guarded object whose checks are currently disabled."""
     return isinstance(state, Guarded) and not state._checks_callers()  # noqa: SLF001 - hidden from clients
 
 
@@ -188,7 +188,7 @@ def _require(rule: Callable[[], bool], action: str) -> None:
 
 
 def with_credential(credential: str, call: bytes) -> bytes:
-    """Add a token or a caller to an encoded call, unless that is empty."""
+    """Add a token or a caller to an encoded call, unless the credential is empty."""
     return cbor2.dumps([credential, call]) if credential else call
 
 

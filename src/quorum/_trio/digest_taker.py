@@ -80,7 +80,7 @@ class Trial:
     _can_be_saved: bool = True
 
     def note(self, *, can_be_saved: bool) -> None:
-        """If this outcome is news, request a real snapshot, which reports it."""
+        """If this outcome is new, request a real snapshot, which reports it."""
         if can_be_saved != self._can_be_saved:
             self._can_be_saved = can_be_saved
             self.request_snapshot()
@@ -201,7 +201,7 @@ class DigestTaker:
         return index if index <= entries.last else None
 
     def start(self, nursery: trio.Nursery, on_quiet: Callable[[], None]) -> None:
-        """Begin to time the digests. Call `on_quiet` when one is due without a further entry."""
+        """Start timing the digests. Call `on_quiet` when one is due without a further entry."""
         self._nursery = nursery
         nursery.start_soon(self._keep_time, on_quiet)
 

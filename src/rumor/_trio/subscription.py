@@ -104,7 +104,7 @@ class Publisher:
 
     @property
     def conflicts(self) -> dict[Name, Conflicted[Member]]:
-        """The present conflicts by name."""
+        """The current conflicts by name."""
         since = trio.current_time() - self.conflict_time
         return {name: event for name, (at, event) in self._conflicts.items() if at > since}
 
@@ -159,6 +159,6 @@ class Publisher:
                 subscription.put_nowait(event)
 
     def close(self) -> None:
-        """End all subscriptions."""
+        """Close all subscriptions."""
         for subscription in self._subscriptions:
             subscription.close()
