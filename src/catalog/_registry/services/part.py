@@ -226,7 +226,7 @@ class Services(ServiceTables):
         """
         old, node = self._old_and_new(node, keep_identity=keep_identity)
         check_cas(cas, old and old.node, "node %r", node.name)
-        if old is not None and not update:
+        if old is not None and (not update or old.node == node):
             return now().index
         if keep_identity and old and _is_alive(old) and old.lower_id not in ("", node.id.lower()):
             raise Refused(
@@ -261,6 +261,19 @@ class Services(ServiceTables):
         definitions. This suits callers that know only its description, such as a script that
         changes its tags.
         """
+        self._register(node, service, (), cas=cas, keep_checks=keep_checks)
+        return now().index
+
+    def _register(
+        self,
+        node: str,
+        service: Service,
+        results: Iterable[CheckState],
+        *,
+        cas: int | None,
+        keep_checks: bool,
+    ) -> None:
+        """Do `register_service`, and `register_check` for each of `results`, in one write."""
         on, old = self._require_node(node), self._instance_to_change(node, service.id)
         _require_raft(service)
         check_cas(cas, old and old.service, _SERVICE, service.id, node)
@@ -274,8 +287,12 @@ class Services(ServiceTables):
             if (known := states.get(check_id)) is not None:
                 new = evolve_unchecked(known, name=new.name, notes=new.notes, kind=new.kind)
             states[check_id] = new
+        for state in results:
+            self._require_free(node, state.id, old)
+            if state.id not in states and state.id.lower() in map(str.lower, states):
+                raise Refused(f"check {state.id!r} has another spelling", CHECK_TAKEN)
+            states[state.id] = state
         self._put_instance(old, on.node.name, service, states)
-        return now().index
 
     @needs(
         lambda self, node, service_id: self._need(
@@ -414,7 +431,7 @@ class Services(ServiceTables):
     def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
         """Return the node that is replaced, and the new one with the spelling of its name."""
         old = self._find_node(node.name)
-        if old is not None and keep_identity:
+        if old and keep_identity and (node.role, node.id) != (old.node.role, old.node.id):
             node = evolve_unchecked(node, role=old.node.role, id=node.id or old.node.id)
         if old is None or old.node.name == node.name:
             return old, node
