@@ -109,6 +109,7 @@ async def test_few_requests_about_one_agent_can_be_forwarded(offers):
         "HomeRoute.diagnose",
         "Membership.change_keys",
         "Membership.members",
+        "Subscribers.follow",
         "Wan.change_keys",
     } == {
         name
