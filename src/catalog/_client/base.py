@@ -139,7 +139,7 @@ class BaseCatalog:
         share the row: each writes it on entry, and the last to exit removes it.
 
         With `exclusive`, the block waits until no other block holds the key, and is cancelled if
-        the row is lost.
+        the row is lost. A thread cannot be cancelled, so it must call `kept.check()` instead.
 
         Raises:
             Refused: the command refused the row.
