@@ -135,14 +135,14 @@ class RunningNode:
         self._repeated: RepeatedLookups | None = None
         self.lookups: Lookups | None = None
         """The agent's lookups. Like `registrar`, it requires the registry's `services` part."""
-        if isinstance(getattr(registry, "services", None), Services):
-            self._add_services()
+        if isinstance(services := getattr(registry, "services", None), Services):
+            self._add_services(services)
 
-    def _add_services(self) -> None:
+    def _add_services(self, services: Services) -> None:
         view = GossipView(self.config, self.gossip, self.agents, self.access.allows_gossip)
         self.access.enforcement.on_change.append(view.reconsider)
         self.lookups = Lookups(self.servers, view, self.agents, self.nursery)
-        if self.config.server:
+        if self.config.server and type(services) is Services:  # a subclass may read a clock
             self._repeated = RepeatedLookups(self.offers, self.access, self.servers, view)
         self.offers.add(Subscribers(self.lookups, self.access))
         registrar = self.registrar = Registrar(

@@ -7,12 +7,12 @@ from queue import Queue
 
 import pytest
 import trio
-from attrs import evolve
+from attrs import Factory, define, evolve
 
-from catalog import Node, Service
+from catalog import Node, Registry, Reply, Service, View
 from catalog._registry.access.audit import Audit
 from catalog.errors import TokenNotFound, Unavailable
-from catalog.parts import Lookups, RegisterNode, RegisterService, Tokens
+from catalog.parts import Lookups, RegisterNode, RegisterService, Services, Tokens
 from catalog.testing import open_cluster
 from tests.catalog.node.access.conftest import ROOT, create
 
@@ -84,3 +84,25 @@ async def test_a_cached_reply_needs_a_quorum(autojump_clock):
         await cluster.crash("s2")
         with pytest.raises(Unavailable):
             await look_up(server, "")
+
+
+@define(slots=False)
+class TimedServices(Services):
+    def lookup(
+        self, name: str, near: str = "", node_meta: tuple[tuple[str, str], ...] = ()
+    ) -> Reply[View]:
+        return super().lookup(f"{name}-{trio.current_time()}", near, node_meta)
+
+
+@define
+class TimedRegistry(Registry):
+    services: TimedServices = Factory(TimedServices)
+
+
+async def test_an_overridden_lookup_runs_every_time(autojump_clock):
+    async with open_cluster(TimedRegistry, servers=1, clients=0) as cluster:
+        names = set()
+        for _ in range(10):
+            await trio.sleep(0.1)
+            names.add((await cluster.nodes["s1"].lookup("web")).name)
+    assert len(names) == 10
