@@ -21,6 +21,8 @@ class ErrorCode(StrEnum):
 
     UNKNOWN_METHOD = "unknown-method"
     """The servers' class has no such command or query."""
+    BAD_ARGUMENTS = "bad-arguments"
+    """The arguments do not match the method's parameters, so the method did not run."""
     NOT_UPGRADED = "not-upgraded"
     """The call needs a release that some servers do not run yet."""
     TOO_LARGE = "too-large"
@@ -43,6 +45,8 @@ _MESSAGES_OF_0_6: Final = (
     ("Denied", ErrorCode.ACCESS_DISABLED, "^ACL support disabled$"),
     ("Denied", ErrorCode.UNKNOWN_TOKEN, "ACL not found$"),
     ("MachineTooOld", ErrorCode.UNKNOWN_METHOD, " has no method "),
+    ("MachineTooOld", ErrorCode.BAD_ARGUMENTS, "^the server cannot read the arguments of "),
+    ("TypeError", ErrorCode.BAD_ARGUMENTS, "^the server cannot read the arguments of "),
     ("TypeError", ErrorCode.UNKNOWN_METHOD, " has no command "),
     ("ValueError", ErrorCode.NOT_UPGRADED, " is new in this release"),
     ("ValueError", ErrorCode.NOT_UPGRADED, " runs a release (?:without|that cannot) "),

@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
-from attrs import evolve
+from attrs import Factory, define, evolve
 
 import catalog
 import quorum
-from catalog import AccessConfig
+from catalog import AccessConfig, Outcome
 from catalog.errors import IN_PRIMARY
-from catalog.parts import Tokens
+from catalog.parts import RegisterNode, RegisterService, Step, Tokens, Transactions
 from catalog.testing import open_cluster
 from quorum import health
 from quorum._remote import protocol
@@ -35,6 +35,20 @@ class Newer:
 
     @quorum.command
     def command(self) -> None: ...
+
+
+@define
+class OldTransactions(Transactions):
+    """Has the signature of 0.6, like an application's override from that time."""
+
+    @quorum.command
+    def apply(self, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:  # type: ignore[override]
+        return super().apply(steps, values=values)
+
+
+@define
+class OldRegistry(catalog.Registry):
+    transactions: OldTransactions = Factory(OldTransactions)
 
 
 @pytest.fixture(params=["messages only", "codes only"])
@@ -106,6 +120,23 @@ async def test_a_call_that_is_too_new_is_recognized(autojump_clock, nursery, fir
 
     for version in protocol.VERSIONS:
         assert code_of(received(caught.value, version)) == ErrorCode.NOT_UPGRADED
+
+
+async def test_a_registration_falls_back_on_a_full_outcome(autojump_clock, has_messages):
+    """First no server knows `compact`, then one does. `test_rolling_upgrade.py` runs a real 0.6."""
+
+    async def register_everywhere(service: str) -> None:
+        for name, agent in cluster.nodes.items():
+            node = RegisterNode(catalog.Node("n", "10.0.0.1"))
+            step = RegisterService("n", catalog.Service(service, service + name), cas=0)
+            outcome = await agent.transact([node, step])
+            assert outcome.parts[1].values[0].service == step.service
+
+    async with open_cluster(OldRegistry, servers=2) as cluster:
+        await register_everywhere("old")
+        await cluster.crash("s1")
+        await cluster.start("s1", catalog.Registry)
+        await register_everywhere("mixed")
 
 
 def test_an_oversized_response_is_recognized(has_messages):

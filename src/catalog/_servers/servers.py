@@ -414,7 +414,7 @@ async def _explained(error: Exception, route: Route, *, writes: bool) -> Excepti
 def _raise_if_lacking(error: Exception) -> None:
     """Raise `ProtocolError` if the servers lack a method, so that callers need not catch bugs."""
     if code_of(error) in (ErrorCode.UNKNOWN_METHOD, ErrorCode.NOT_UPGRADED):
-        raise ProtocolError(str(error)) from error
+        raise with_code(ProtocolError(str(error)), code_of(error)) from error
 
 
 def _denial(error: Exception) -> Exception:

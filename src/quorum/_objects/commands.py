@@ -292,7 +292,7 @@ class CommandMethod:
         try:
             return self._binder.bind(args, kwargs)
         except TypeError as error:
-            raise TypeError(f"{self}: {error}") from None
+            raise with_code(TypeError(f"{self}: {error}"), ErrorCode.BAD_ARGUMENTS) from None
 
     def _pack_proven(self, arguments: dict[str, Any]) -> dict[str, Any] | None:
         """Convert the arguments if their classes prove them right, and they share no object."""

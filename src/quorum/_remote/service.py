@@ -69,6 +69,7 @@ from quorum.net._tcp import TcpLinks
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._bridge.callers import Facade
+from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._errors import first_error
 from quorumkit._net.strict_cbor import STRICT
 from quorumkit._net.versions import Versions
@@ -415,7 +416,7 @@ class Service:
         try:
             arguments = command.client_arguments(plain, schema)
         except Exception as error:
-            raise TypeError(_unreadable(name, error)) from error
+            raise _unreadable(TypeError, name, error) from error
         return Write(path, command, (), arguments, self._gate.caller_of(token))
 
     async def _read(
@@ -596,7 +597,7 @@ class Service:
         try:
             arguments = query.client_arguments(plain, schema)
         except Exception as error:
-            raise MachineTooOld(_unreadable(name, error)) from error
+            raise _unreadable(MachineTooOld, name, error) from error
         is_older = query.needs_former_names(schema)
         encode = query.encode_with_former_names if is_older else query.encode_query_answer
         keys = (call, cbor2.loads(call)[1]) if token else (call,)  # also without the token
@@ -713,8 +714,9 @@ def _decode_call(data: bytes) -> tuple[str, str, dict[str, Any], bytes | None, b
             raise TypeError("a call consists of a name and arguments")
 
 
-def _unreadable(name: str, error: Exception) -> str:
-    return (
+def _unreadable(kind: type[Exception], name: str, error: Exception) -> Exception:
+    text = (
         f"the server cannot read the arguments of {name}, {error!r:.200}: use the same class as "
         f"the servers, and new values only after the upgrade"
     )
+    return with_code(kind(text), ErrorCode.BAD_ARGUMENTS)
