@@ -187,6 +187,7 @@ class CommandMethod:
 
     @cached_property
     def _result_columns(self) -> Columns:
+        _ = self._result  # if the type is unsupported, this error names the method
         return Columns(self._hints.get("return", Any))
 
     @cached_property

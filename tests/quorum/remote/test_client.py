@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 from types import SimpleNamespace
@@ -96,6 +97,17 @@ class Servers:
 @pytest.fixture
 async def servers(nursery):
     return Servers(nursery)
+
+
+async def test_a_query_with_an_unsupported_result_type_is_named(servers, monkeypatch):
+    def sizes(_self) -> Iterator[int]:
+        return iter([1])
+
+    monkeypatch.setattr(App, "sizes", sizes, raising=False)
+    await servers.start("a")
+    async with quorum.connect([servers.at["a"]]) as client:
+        with pytest.raises(quorum.ConfigError, match="sizes: `return` cannot be serialized"):
+            await client.read(sizes)
 
 
 async def test_a_function_finds_the_servers(servers):
