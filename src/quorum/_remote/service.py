@@ -702,7 +702,7 @@ def _decode_call(data: bytes) -> tuple[str, str, dict[str, Any], bytes | None, b
     try:
         token, call = split_credential(data)
     except Exception as error:
-        raise TypeError(_unreadable("the call", error)) from error
+        raise _unreadable(TypeError, "the call", error) from error
     if type(call) is list and tuple(map(type, call)) == (str, dict, bytes):  # as in `_is_batch`
         return token, call[0], call[1], call[2], False
     match call:
