@@ -8,7 +8,6 @@ however strict its validators. Commands therefore modify values with `evolve_unc
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from types import MappingProxyType
 from typing import Any, TypeVar
 
 import attrs
@@ -19,7 +18,7 @@ T = TypeVar("T")
 
 _SCALARS = {str, int, float, bool, bytes, type(None)}
 _COLLECTIONS = (tuple, list, set, frozenset)
-_MAPPINGS = (dict, MappingProxyType, Mapping)  # the last test is slow
+_MAPPINGS = (dict, Mapping)  # the test for a `dict` is much faster
 
 
 def evolve_unchecked(original: T, /, **changes: object) -> T:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 from contextvars import ContextVar
-from sys import intern
 from typing import Any, Final, Generic, TypeVar
 
 import attrs
@@ -106,7 +105,7 @@ def announce(event: str, *details: object) -> None:
     if depth >= REACTION_DEPTH_MAX:
         raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
     root, new = call.root, call.new_fields
-    method = intern(f"_on_{event}")  # Python caches attribute lookups by the name's identity
+    method = f"_on_{event}"
     parts = [getattr(root, one.name) for one in attrs.fields(type(root)) if one.name not in new]
     token = _DEPTH.set(depth + 1)
     try:

@@ -150,8 +150,6 @@ class ServiceTables:
     def _find_check(self, on: NodeRow, id: str, *, exact: bool) -> tuple[Owner, CheckState] | None:
         lower = id.lower()
         services = self.instance_rows.where("check_keys", (on.node.name, lower)).values()
-        if not (services or on.health or on.checks):
-            return None
         owners: tuple[Owner, ...] = (on, *services)
         found = {
             state.id: (owner, state)

@@ -59,7 +59,7 @@ class Fields:
 
         """
         if value is None:
-            return cls(where, {}, {})
+            value = {}
         if not isinstance(value, (dict, Mapping)):
             raise HttpError(400, f"Request decode failed: {where} must be an object")
         return cls(where, {_plain(key): one for key, one in value.items()}, value)
@@ -72,8 +72,6 @@ class Fields:
 
         Empty fields are accepted, because clients send all fields that they know.
         """
-        if names.issuperset(self._values) and DEFAULT_ONLY.isdisjoint(self._values):
-            return
         for key, value in self._original.items():
             name = _plain(key)
             if value and (name not in names or (name in DEFAULT_ONLY and value != "default")):

@@ -126,8 +126,6 @@ def _port(fields: Fields) -> int:
 
 
 def _checks(fields: Fields) -> tuple[Fields, ...]:
-    if "Check" not in fields:
-        return fields.objects("Checks")
     single = fields.object("Check")
     single.only(field_names.CHECK)
     return ((single,) if is_check(single) else ()) + fields.objects("Checks")
@@ -140,8 +138,6 @@ def is_check(fields: Fields) -> bool:
 
 
 def _weights(fields: Fields) -> Weights:
-    if "Weights" not in fields:
-        return Weights()
     weights = fields.object("Weights")
     passing, warning = weights.number("Passing", 1), weights.number("Warning", 1)
     if passing == warning == 0:
@@ -249,7 +245,12 @@ def check_state_of(fields: Fields, node: str) -> CheckState:
     fields.only(field_names.CHECK_STATE)
     if fields.text("Node") not in ("", node):
         raise HttpError(400, f"check node {fields.text('Node')!r} does not match node {node!r}")
-    kind, stored = _definition(fields.object("Definition")) if "Definition" in fields else ("", {})
+    definition = fields.object("Definition")
+    stored = definition.non_empty(without=DEFINITION_DURATIONS)
+    for name in DEFINITION_DURATIONS:
+        if seconds := definition.duration(name):
+            stored[name] = format_duration(seconds)
+    kind = next((kind.lower() for kind in DEFINITION_KINDS if definition.is_set(kind)), "")
     return CheckState(
         fields.text("CheckID") or fields.text("Name"),
         status_of(fields.text("Status")),
@@ -259,15 +260,6 @@ def check_state_of(fields: Fields, node: str) -> CheckState:
         kind=fields.text("Type") or kind,
         extensions={"Definition": json.dumps(stored, sort_keys=True)} if stored else {},
     )
-
-
-def _definition(fields: Fields) -> tuple[str, dict[str, Any]]:
-    """Return the kind of a check's definition, and the fields to store."""
-    stored = fields.non_empty(without=DEFINITION_DURATIONS)
-    for name in DEFINITION_DURATIONS:
-        if seconds := fields.duration(name):
-            stored[name] = format_duration(seconds)
-    return next((kind.lower() for kind in DEFINITION_KINDS if fields.is_set(kind)), ""), stored
 
 
 # Prepared queries.
