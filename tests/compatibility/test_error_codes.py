@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
+import trio
 from attrs import evolve
 
 import catalog
@@ -14,6 +15,7 @@ from catalog.errors import IN_PRIMARY
 from catalog.parts import Tokens
 from catalog.testing import open_cluster
 from quorum import health
+from quorum._cli.app import main
 from quorum._remote import protocol
 from quorum.net._client_port import BODY_BYTES_MAX
 from quorumkit import ErrorCode, code_of
@@ -22,7 +24,7 @@ from tests.compatibility.edited_servers import InClass
 from tests.compatibility.edited_servers import Servers as EditedServers
 from tests.compatibility.test_edits import PORT, row, write
 from tests.compatibility.test_rollbacks import NEW, OLD, restart
-from tests.quorum.remote.test_client import Servers
+from tests.quorum.remote.test_client import App, Servers
 
 WITH_GPU = row(port=PORT, gpu=(str, ""))
 ENFORCED = AccessConfig(enabled=True, initial_management="root")
@@ -66,6 +68,20 @@ async def test_an_unknown_method_is_recognized(nursery, has_messages):
     assert code_of(query.value) == code_of(command.value) == ErrorCode.UNKNOWN_METHOD
     assert (" has no method " in str(query.value)) == has_messages
     assert (" has no command " in str(command.value)) == has_messages
+
+
+@pytest.mark.long
+async def test_an_unknown_method_is_recognized_while_a_server_is_down(nursery, capsys):
+    """The call times out, because the third server might have the method."""
+    servers = Servers(nursery)
+    await servers.start("abc")
+    await servers.replicas["a"].read(App.get)
+    follower = "b" if servers.replicas["a"].server.leader == "c" else "c"
+    servers.scopes[follower].cancel()
+    arguments = ["jobs", servers.at["a"], "--field", "wrong", "--timeout", "2"]
+
+    assert 1 == await trio.to_thread.run_sync(main, arguments)
+    assert "--field" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -368,6 +368,7 @@ class ClientCore:
         """Decide whether another attempt can succeed, and where."""
         if isinstance(error, MachineTooOld):
             request.too_old |= {connection.server}
+            request.too_old_code = code_of(error)
             if request.too_old.issuperset(self._cluster.names):
                 error = with_code(TypeError(reason_of(error)), code_of(error))
         if isinstance(error, Overloaded):  # the other servers would say the same
@@ -593,7 +594,8 @@ class ClientCore:
         kind = Indeterminate if request.may_have_happened else Unavailable
         if request.operation == WATCH and self._choice.is_locked_out:
             kind = LockedOut
-        self._fail(request, kind(f"no success within {self._timeout:g} s. The last error: {why}"))
+        error = kind(f"no success within {self._timeout:g} s. The last error: {why}")
+        self._fail(request, with_code(error, request.too_old_code))
 
 
 def closed(*, in_doubt: bool) -> Stopped:

@@ -121,6 +121,8 @@ class ClientRequest:
     """True for a watch that asks the server to wait for a change."""
     too_old: frozenset[Address] = frozenset()
     """The servers whose release does not know the query."""
+    too_old_code = ""
+    """The error code from the last of those servers."""
 
     def __init__(self, calls: list[RemoteCall[Any]], deadline: float) -> None:
         first = calls[0]
