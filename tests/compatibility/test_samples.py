@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import shutil
 from typing import get_args
 
@@ -17,7 +18,7 @@ from catalog._cluster.remembered import RememberedMembers
 from catalog._rpc.channel import PING
 from quorum._cli.app import main
 from quorum._core.messages import Message
-from quorum.batteries import Schedules, every
+from quorum.batteries import JobStatus, Run, RunStatus, Schedules, every
 from quorum.errors import MachineFailed
 from rumor.wire._fields import KINDS
 from tests.compatibility import messages
@@ -86,6 +87,12 @@ async def test_schedules_of_0_5_continue(tmp_path, name):
             await has_run.wait()
     async with open_schedules() as schedules:
         assert 2 < (await schedules.read(Schedules.jobs))["invoices"].successes
+
+
+@pytest.mark.parametrize("kind", [Run, RunStatus, JobStatus])
+def test_job_values_are_pickled_as_in_0_6(kind):
+    """A job may pass its `Run` to a task queue, whose workers run the other release."""
+    assert b"quorum.batteries._job_records" in pickle.dumps(kind)
 
 
 async def test_a_server_of_0_5_is_refused_with_the_way_to_move_in(tmp_path):

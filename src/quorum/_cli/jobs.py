@@ -18,7 +18,7 @@ from operator import attrgetter
 import trio
 
 from quorum._cli.options import add_client, open_client
-from quorum.batteries._scheduling.records import JobStatus
+from quorum.batteries._job_records import JobStatus
 from quorum.batteries._scheduling.schedules import Schedules
 from quorum.errors import QuorumError
 from quorumkit._error_codes import ErrorCode, code_of

@@ -11,6 +11,9 @@ from quorum.batteries._containers import Set as Set
 from quorum.batteries._containers import wait_item as wait_item
 from quorum.batteries._election import lead as lead
 from quorum.batteries._election import leading as leading
+from quorum.batteries._job_records import JobStatus as JobStatus
+from quorum.batteries._job_records import Run as Run
+from quorum.batteries._job_records import RunStatus as RunStatus
 from quorum.batteries._leases import Change as Change
 from quorum.batteries._leases import Changes as Changes
 from quorum.batteries._leases import ChangesLost as ChangesLost
@@ -22,8 +25,5 @@ from quorum.batteries._lock import Locks as Locks
 from quorum.batteries._lock import Token as Token
 from quorum.batteries._lock import hold as hold
 from quorum.batteries._scheduling.jobs import every as every
-from quorum.batteries._scheduling.records import JobStatus as JobStatus
-from quorum.batteries._scheduling.records import Run as Run
-from quorum.batteries._scheduling.records import RunStatus as RunStatus
 from quorum.batteries._scheduling.schedules import Schedules as Schedules
 from quorum.batteries._value import Value as Value

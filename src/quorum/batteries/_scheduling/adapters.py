@@ -15,8 +15,8 @@ from typing import Any, TypeAlias
 import trio
 from outcome import Maybe, capture
 
+from quorum.batteries._job_records import Run
 from quorum.batteries._lock import LeaseLost
-from quorum.batteries._scheduling.records import Run
 from quorumkit._bridge.from_asyncio import AsyncOpening
 from quorumkit._bridge.opening import Opening
 from quorumkit._bridge.user_functions import UserLoop, is_async

@@ -23,9 +23,9 @@ import trio
 
 from quorum import Client, Replica
 from quorum._log import log_event
+from quorum.batteries._job_records import Run
 from quorum.batteries._lock import LEASE, check_lease
 from quorum.batteries._scheduling.adapters import open_with_asyncio_job, open_with_thread_job
-from quorum.batteries._scheduling.records import Run
 from quorum.batteries._scheduling.scheduler import JobSettings, Scheduler
 from quorum.batteries._scheduling.schedules import Schedules
 from quorum.batteries._scheduling.timetable import timetable_of

@@ -13,8 +13,8 @@ from typing import Any, Final, overload
 import trio
 
 from quorum import QuorumError
+from quorum.batteries._job_records import JobStatus
 from quorum.batteries._scheduling.jobs import TrioSchedules
-from quorum.batteries._scheduling.records import JobStatus
 from quorum.batteries._scheduling.schedules import Schedules
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers

@@ -16,8 +16,9 @@ from attrs import frozen
 
 from quorum import Indeterminate, QuorumError, Unavailable
 from quorum._log import log_event
+from quorum.batteries._job_records import Run, RunStatus
 from quorum.batteries._lock import RELEASE_SECONDS, RETRY_SECONDS, LeaseLost, Token, hold_acquired
-from quorum.batteries._scheduling.records import JobRecord, Run, RunStatus
+from quorum.batteries._scheduling.records import JobRecord
 from quorum.batteries._scheduling.schedules import Claim, Schedules
 from quorum.batteries._scheduling.timetable import Timetable
 from quorum.batteries._scheduling.worker import Worker

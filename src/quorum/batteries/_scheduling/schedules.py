@@ -17,9 +17,10 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from quorum import NOW, Moment, command, former_fields
+from quorum.batteries._job_records import JobStatus, RunStatus
 from quorum.batteries._lock import Locks
 from quorum.batteries._scheduling.clock_vote import ClockVote
-from quorum.batteries._scheduling.records import FORGET_SECONDS, JobRecord, JobStatus, RunStatus
+from quorum.batteries._scheduling.records import FORGET_SECONDS, JobRecord
 
 ATTEMPTS_MAX: Final = 5
 """A run fails when it was interrupted so often. A rollout can interrupt it once on each machine."""

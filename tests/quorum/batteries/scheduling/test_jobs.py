@@ -21,9 +21,10 @@ from quorum import Moment, aio, blocking
 from quorum._cli.app import main
 from quorum._config import Config
 from quorum.batteries import Run, Schedules, every
+from quorum.batteries._job_records import JobStatus
 from quorum.batteries._scheduling import worker as job_worker
 from quorum.batteries._scheduling.clock_vote import ClockVote
-from quorum.batteries._scheduling.records import FORGET_SECONDS, PERIODS_MAX, JobRecord, JobStatus
+from quorum.batteries._scheduling.records import FORGET_SECONDS, PERIODS_MAX, JobRecord
 from quorum.batteries._scheduling.scheduler import Scheduler
 from quorum.batteries._scheduling.schedules import ATTEMPTS_MAX, Claim
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, TcpLinks
