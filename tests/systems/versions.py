@@ -27,7 +27,13 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 UV: Final = (sys.executable, "-m", "uv", "--quiet")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.14t", "3.15")
 RESOLUTIONS: Final = {"newest": "highest", "lowest": "lowest-direct"}
-NOT_FREE_THREADED: Final = ("grpcio", "psycopg2-binary", "pysqlite3-binary")
+NOT_FREE_THREADED: Final = (
+    "grpcio",
+    "langgraph",
+    "langgraph-checkpoint-sqlite",
+    "psycopg2-binary",
+    "pysqlite3-binary",
+)
 """These have no wheels for a free-threaded Python, so the tests that need them are skipped."""
 APPLICATIONS: Final = ("apps/agent", "apps/balancer", "apps/patroni", "apps/sqlite")
 LIBRARY_TESTS: Final = ("tests", "--ignore=tests/project/test_benchmarks.py")
