@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import sysconfig
 from importlib.util import find_spec
 
 import pytest
@@ -49,6 +50,8 @@ DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 @pytest.mark.parametrize("library", EXPECTED)
 def test_a_library_works_unchanged(cluster, library):
     """It gets the results that it gets from a plain file, and all servers have its rows."""
+    if library == "langgraph" and sysconfig.get_config_var("Py_GIL_DISABLED"):
+        pytest.skip("LangGraph's dependencies have no wheels for a free-threaded Python")
     assert run_python(USE, library, cluster.path("bob")).strip() == str(EXPECTED[library])
     assert rows_of(cluster.connect("cem"))
     cluster.assert_equal()
