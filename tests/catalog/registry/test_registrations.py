@@ -42,12 +42,15 @@ class Counting(Registry):
 @pytest.mark.parametrize("options", [{"values": False}, {"compact": True}], ids=str)
 @pytest.mark.parametrize(("version", "writes"), [(1, 3), (2, 1)])
 def test_a_registration_is_one_write_after_the_upgrade(options, version, writes):
+    """Until the library version rises, the steps run one by one, as in 0.6."""
     store = Store(Counting())
     assert run_at_library_version(version, store.do, Transactions.apply, STEPS, **options).ok
     assert store.state.writes == writes
 
 
 def test_an_overridden_command_still_runs():
+    """The combined write does not bypass the rules of a subclass."""
+
     @define(slots=False)
     class Strict(Services):
         @quorum.command

@@ -40,6 +40,7 @@ async def token(agent):
 
 
 async def test_writes_and_revocations_take_effect_at_once(agent, token):
+    """Any log entry invalidates the cached replies."""
     root = agent.with_token(ROOT)
     for _ in range(4):
         assert not (await look_up(agent, "")).value.instances
@@ -52,6 +53,7 @@ async def test_writes_and_revocations_take_effect_at_once(agent, token):
 
 
 async def test_the_token_expires_without_an_entry(agent, token, monkeypatch):
+    """A cached reply does not outlive its token, even while the log is idle."""
     monkeypatch.setattr(agent.node.access._authorizer, "wall_clock", lambda: token.expires)
     with pytest.raises(TokenNotFound):
         await look_up(agent, token.secret)
@@ -60,6 +62,7 @@ async def test_the_token_expires_without_an_entry(agent, token, monkeypatch):
 async def test_an_audited_lookup_is_logged_and_resolves_its_token_once(
     autojump_clock, acl, monkeypatch
 ):
+    """An audit log turns the cache off."""
     lines: Queue[LogRecord] = Queue()
     resolved, resolve = [], Tokens._bearer
 
@@ -79,6 +82,7 @@ async def test_an_audited_lookup_is_logged_and_resolves_its_token_once(
 
 
 async def test_a_cached_reply_needs_a_quorum(autojump_clock):
+    """Reusing a reply keeps the lookup linearizable."""
     async with open_cluster(servers=2) as cluster:
         await wait_reused(server := cluster.nodes["s1"], "")
         await cluster.crash("s2")
@@ -100,6 +104,7 @@ class TimedRegistry(Registry):
 
 
 async def test_an_overridden_lookup_runs_every_time(autojump_clock):
+    """A subclass's lookup may depend on more than the replicated state."""
     async with open_cluster(TimedRegistry, servers=1, clients=0) as cluster:
         names = set()
         for _ in range(10):
