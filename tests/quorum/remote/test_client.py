@@ -100,6 +100,8 @@ async def servers(nursery):
 
 
 async def test_a_query_with_an_unsupported_result_type_is_named(servers, monkeypatch):
+    """The error says which method to correct."""
+
     def sizes(_self) -> Iterator[int]:
         return iter([1])
 
