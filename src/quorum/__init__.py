@@ -14,7 +14,6 @@ component of its path starts with an underscore.
 
 from warnings import warn
 
-from quorum._removed import raise_missing
 from quorumkit._lazy import lazy_names
 
 _load, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
@@ -28,4 +27,6 @@ def __getattr__(name: str) -> object:
         if name in home.__all__:
             warn(f"quorum.{name} has moved to {home.__name__}", FutureWarning, stacklevel=2)
             return getattr(home, name)
+    from quorum._removed import raise_missing  # noqa: PLC0415 - this package imports lazily
+
     return raise_missing(__name__, name)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import Decimal
-from types import NoneType
-from typing import Any, Final, Literal, TypeVar, get_args, get_origin
+from types import NoneType, UnionType
+from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin
 
 import cbor2
 
@@ -19,6 +19,9 @@ from quorum.errors import ConfigError
 
 S = TypeVar("S")
 T = TypeVar("T")
+
+_PLAIN_TYPES: Final = {int, float, bool, bytes, NoneType}
+"""Types whose values always survive a round trip unchanged."""
 
 _SELF_DESCRIBING: Final = {*SCALARS, *NATIVE_TYPES, Decimal, list, dict, Any, object}
 """Types that are stored as CBOR itself would store them."""
@@ -38,14 +41,26 @@ class Form:
         parameters = getattr(kind, "__parameters__", ())
         if parameters and not is_model(kind):  # unbound type variables accept any plain value
             kind = kind[(Any,) * len(parameters)]
+        members = get_args(kind) if get_origin(kind) in (Union, UnionType) else ()
+        is_optional = len(members) == 2 and NoneType in members
+        self._classes = members if is_optional else (NoneType if kind is None else kind,)
         hooks = CONVERTER.hooks(None if kind is NoneType else kind, TYPES_ADVICE)
         self.plain = hooks.plain
         """Converts a value to types that CBOR supports."""
         self.typed = hooks.typed
         """Converts a decoded CBOR value to this type."""
 
+    def is_plain(self, value: Any) -> bool:
+        """Return True for a scalar of exactly this type, which needs no conversion and no check."""
+        kind = value.__class__
+        if kind in _PLAIN_TYPES or (kind is str and value.isascii()):
+            return kind in self._classes
+        return False
+
     def arrives(self, value: Any) -> Any:
         """Return the value after encoding and decoding it."""
+        if self.is_plain(value):
+            return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))
 
 

@@ -96,7 +96,7 @@ class TolerantForm:
             hooks = union_hooks(kind, self.hooks_of)
 
         def plain(value: Any) -> Any:
-            if type(value) in SCALARS and type(value) in members:
+            if form.is_plain(value):
                 return value
             if _is_numpy_scalar(value):
                 return {MISMATCH: [_NUMPY + type(value).__name__, value.item()]}
