@@ -11,6 +11,7 @@ does this in an application's process.
 from __future__ import annotations
 
 import gc
+import sysconfig
 from collections.abc import Iterator
 from contextlib import contextmanager
 from time import thread_time
@@ -19,7 +20,8 @@ from typing import Final
 COLLECTION_SECONDS_MAX: Final = 0.02
 """The survivors of a collection are frozen if it has used more CPU time than this."""
 
-_OLDEST_GENERATION: Final = 2
+_OLDEST_GENERATION: Final = 0 if sysconfig.get_config_var("Py_GIL_DISABLED") else 2
+"""Free-threaded Python has no generations: every collection is a full one."""
 
 
 @contextmanager
@@ -29,7 +31,7 @@ def short_collections() -> Iterator[None]:
 
     def on_collection(phase: str, details: dict[str, int]) -> None:
         nonlocal began
-        if details["generation"] != _OLDEST_GENERATION:
+        if details["generation"] < _OLDEST_GENERATION:
             return  # the garbage that this collection does not look at must not be frozen
         if phase == "start":
             began = thread_time()
