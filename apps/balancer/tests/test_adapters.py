@@ -8,6 +8,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -32,6 +33,9 @@ from apps.balancer.tests.conftest import (
     by_aiohttp,
     by_async_httpx,
     by_async_httpx2,
+    by_httpx,
+    by_httpx2,
+    by_requests,
     by_streaming_requests,
     wait_until,
 )
@@ -485,6 +489,64 @@ def test_connections_are_reused_until_their_instance_leaves(adapter, agent, bala
         agent.deregister(first.name)
         wait_until(lambda: first.closed)
         assert not any(one.closed for one in others)
+
+
+def preempt_often():
+    """Let other threads overtake this one, as on a busy machine."""
+
+    def pause(_frame, event, function):
+        if event == "c_call" and function.__name__ in ("poll", "recv"):
+            time.sleep(0.01)
+        elif event == "c_return" and function.__name__ == "release":
+            time.sleep(0.001)
+
+    sys.setprofile(pause)
+
+
+@pytest.mark.parametrize("adapter", [by_httpx, by_httpx2, by_requests], ids=lambda a: a.__name__)
+def test_threads_do_not_close_each_others_connections(adapter, balancers, provide):
+    """A shared pool of httpcore 1.0.9 mistakes another thread's response for a disconnect."""
+    a = provide("a")
+    a.name *= 300_000  # so that the socket stays readable for a while
+    with (
+        adapter(balancers, PATIENCE) as send,
+        ThreadPoolExecutor(4, initializer=preempt_often) as threads,
+    ):
+        statuses = set(threads.map(lambda _: send("POST", "http://web/")[0], range(40)))
+
+        assert ({200}, []) == (statuses, a.closed)
+        assert len(a.opened) <= 4
+
+
+@pytest.mark.parametrize(
+    ("limits", "closed"),
+    [
+        (httpx.Limits(max_keepalive_connections=2, keepalive_expiry=None), 3),
+        (httpx.Limits(keepalive_expiry=0.1), 4),
+    ],
+    ids=["count", "expiry"],
+)
+def test_httpx_closes_the_spare_connections_after_a_burst(balancers, provide, limits, closed):
+    """Its limits on idle connections apply to each instance."""
+    a = provide("a")
+    a.name *= 2_000_000  # too long to be buffered
+    with httpx.Client(transport=Transport(balancers, limits=limits), timeout=PATIENCE) as http:
+        burst = [http.send(http.build_request("GET", "http://web/"), stream=True) for _ in range(5)]
+        for response in burst:
+            response.read()
+
+        wait_until(lambda: http.get("http://web/") and len({*a.opened[:5]} & {*a.closed}) >= closed)
+
+
+def test_closing_httpx_also_closes_the_connections_in_use(balancers, provide):
+    """The caller has forgotten to close a response."""
+    a = provide("a")
+    a.name *= 2_000_000
+    with httpx.Client(transport=Transport(balancers), timeout=PATIENCE) as http:
+        response = http.send(http.build_request("GET", "http://web/"), stream=True)
+
+    wait_until(lambda: a.closed)
+    response.close()
 
 
 def test_a_response_outlasts_its_instance(agent, balancers, provide):

@@ -17,12 +17,13 @@ from catalog_balancer.balancer import POLL_SECONDS, Balancer, pause
 from catalog_balancer.connection import EventLoop
 from catalog_balancer.discovery import Balancers
 from catalog_balancer.http_rules import Connections, Exchange
+from catalog_balancer.httpx_threads import ExclusiveTransports
 from catalog_balancer.pool import Endpoint, NoInstance
 
 BUFFER_BYTES_MAX: Final = 1 << 20
 """A response up to this length is read within its attempt, so a failure in it can be retried."""
-IN_FLIGHT_MAX: Final = 100
-"""The default of `Limits.max_connections` in both libraries."""
+DEFAULT_LIMITS: Final = {"max_connections": 100, "max_keepalive_connections": 20}
+"""The `Limits` that both libraries use by default."""
 UNLIMITED: Final = 1 << 30
 
 
@@ -42,8 +43,8 @@ class _Transport:
         is_own_route = settings.get("proxy") or settings.get("uds")
         self._proxies = getproxies() if trust_env and not is_own_route else {}
         self._proxied: dict[str, Any] = {}
-        limits = settings.get("limits")
-        self._in_flight_max = IN_FLIGHT_MAX if limits is None else limits.max_connections
+        self._limits = settings.get("limits") or self.library.Limits(**DEFAULT_LIMITS)
+        self._in_flight_max = self._limits.max_connections
         if self._in_flight_max is None or settings.get("http2"):  # its connections are shared
             self._in_flight_max = UNLIMITED
 
@@ -121,7 +122,9 @@ class SyncTransport(_Transport):
 
     def __init__(self, balancers: Balancers, **settings: Any) -> None:
         super().__init__(balancers, self.library.HTTPTransport, **settings)
-        self._connections = Connections(self._make, lambda pool: pool.close())
+        exclusive = partial(ExclusiveTransports, self._make, self._limits)
+        make = self._make if settings.get("http2") else exclusive  # HTTP/2 shares a connection
+        self._connections = Connections(make, lambda pool: pool.close())
         self._slots = threading.Semaphore(self._in_flight_max)
 
     def handle_request(self, request: Any) -> Any:
@@ -168,7 +171,7 @@ class SyncTransport(_Transport):
                     continue
                 if not exchange.retry_status(response.status_code):
                     return response
-                response.close()
+                response.stream.close()
 
 
 class AsyncTransport(_Transport):
