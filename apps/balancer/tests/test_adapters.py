@@ -538,6 +538,30 @@ def test_httpx_closes_the_spare_connections_after_a_burst(balancers, provide, li
         wait_until(lambda: http.get("http://web/") and len({*a.opened[:5]} & {*a.closed}) >= closed)
 
 
+def test_httpx_closes_expired_connections_before_a_long_stream(balancers, provide):
+    """No other request may end for a long time."""
+    a = provide("a")
+    a.name *= 2_000_000
+    transport = Transport(balancers, limits=httpx.Limits(keepalive_expiry=0.1))
+    with httpx.Client(transport=transport, timeout=PATIENCE) as http:
+        with http.stream("GET", "http://web/") as outer:
+            http.get("http://web/")
+            outer.read()
+        time.sleep(0.2)
+
+        with http.stream("GET", "http://web/"):
+            wait_until(lambda: len(a.closed) == 2)
+
+
+def test_a_mocked_httpx_response_keeps_no_connection(balancers, provide, monkeypatch):
+    """It is closed from the start, so httpx never closes its stream."""
+    provide("a")
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", lambda *_: httpx.Response(204))
+    transport = Transport(balancers, limits=httpx.Limits(max_connections=1))
+    with httpx.Client(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0)) as http:
+        assert [204, 204] == [http.get("http://web/").status_code for _ in range(2)]
+
+
 def test_closing_httpx_also_closes_the_connections_in_use(balancers, provide):
     """The caller has forgotten to close a response."""
     a = provide("a")

@@ -39,8 +39,9 @@ class ExclusiveTransports:
             transport = self._acquire()
             cleanup.callback(self._release, transport)
             response = transport.handle_request(request)
-            cleanup.callback(response.stream.close)
-            response.stream = _Stream(response.stream, cleanup.pop_all())
+            if not response.is_closed:  # a mocked one is, and nobody would close its stream
+                cleanup.callback(response.stream.close)
+                response.stream = _Stream(response.stream, cleanup.pop_all())
             return response
 
     def close(self) -> None:
@@ -49,6 +50,7 @@ class ExclusiveTransports:
             transport.close()
 
     def _acquire(self) -> Any:
+        self._close_spares()
         with suppress(IndexError):
             return self._idle.pop()[1]
         transport = self._make()
@@ -56,8 +58,11 @@ class ExclusiveTransports:
         return transport
 
     def _release(self, transport: Any) -> None:
+        self._idle.append((time.monotonic() + self._idle_seconds, transport))
+        self._close_spares()
+
+    def _close_spares(self) -> None:
         now = time.monotonic()
-        self._idle.append((now + self._idle_seconds, transport))
         with suppress(IndexError):  # none is idle any more
             while len(self._idle) > self._idle_max or self._idle[0][0] < now:
                 _, spare = self._idle.popleft()
