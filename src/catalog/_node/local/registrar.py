@@ -132,6 +132,8 @@ class Registrar:
         self, caller: Caller, service: Service, *, keep: bool = True, owner: str = ""
     ) -> int:
         """Register a service; if the catalog rejects it, the previous one stays. See `Claim`."""
+        if owner:  # if it has cancelled this call, its deregistration may already have run
+            await trio.lowlevel.checkpoint_if_cancelled()
         local, service = self.local, self._publisher.admit(service)
         claim, key = Claim(service, keep, owner, caller.token), service.id
         before = local.registrations.get(key) or Registration()

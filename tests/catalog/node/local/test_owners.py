@@ -64,6 +64,30 @@ async def test_a_service_stays_until_its_last_owner_ends(agent, first, left):
     assert [] == await ports(agent)
 
 
+async def test_an_owner_that_is_cancelled_while_it_registers_leaves_nothing(agent):
+    """A busy agent reads its registration and its deregistration together, and may swap them."""
+
+    async def provide(client, name):
+        async with client.registered(Service(name)):
+            await trio.sleep_forever()
+
+    async def cancel_after(steps, client, name):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(provide, client, name)
+            for _ in range(steps):
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+
+    async with catalog.connect(agent.address) as client:
+        await client.info()
+        for _ in range(10):
+            async with trio.open_nursery() as workers:
+                for number in range(40):
+                    workers.start_soon(cancel_after, number % 10, client, f"web{number}")
+            await client.info()
+            assert () == await client.call(Registrar.services)
+
+
 async def test_a_killed_owner_gives_way_and_keeps_nothing(agent, eventually, nursery):
     """The other owner gets its definition back, and its end removes the service."""
     async with agent.registered(OLD):
