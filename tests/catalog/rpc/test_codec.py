@@ -40,13 +40,13 @@ def test_requests_and_answers_round_trip():
     assert b"x" == codec.decode_result(CALL.offer, codec.encode_result(CALL.offer, b"x"))
 
 
-async def test_every_offered_method_has_types_that_can_be_sent(offers):
+async def test_every_offered_method_has_types_that_can_be_sent(offers, autojump_clock):
     """Otherwise it would work only in the agent's own process."""
     for offer in offers.values():
         assert {*offer.signature.parameters, "return"} == codec._forms(offer.method).keys()
 
 
-async def test_few_requests_may_not_be_repeated(offers):
+async def test_few_requests_may_not_be_repeated(offers, autojump_clock):
     """Registrations are compared with the catalog first, and reads change nothing."""
     assert {
         "AccessServer.bootstrap",
@@ -101,7 +101,7 @@ def test_secrets_are_not_shown_in_logs():
     assert "the secret" not in repr(CALL)
 
 
-async def test_few_requests_about_one_agent_can_be_forwarded(offers):
+async def test_few_requests_about_one_agent_can_be_forwarded(offers, autojump_clock):
     """A new method stays in its data centre unless its declaration says otherwise."""
     assert {
         "AgentStatus.info",

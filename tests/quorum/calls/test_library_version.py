@@ -70,12 +70,14 @@ class WiderLabels(Labels):
 
 
 @pytest.fixture
-def cluster(nursery, autojump_clock):
+def cluster(nursery):
     return Cluster(nursery)
 
 
 @pytest.mark.parametrize(("release", "version"), [(Witness, 1), (Migrating, 2)])
-async def test_a_new_cluster_starts_at_the_newest_version(cluster, release, version):
+async def test_a_new_cluster_starts_at_the_newest_version(
+    cluster, autojump_clock, release, version
+):
     """Even its migrations run at that version, and the application's version is unaffected."""
     ann = await cluster.start(release, *NAMES)
 
@@ -83,7 +85,7 @@ async def test_a_new_cluster_starts_at_the_newest_version(cluster, release, vers
     assert [True] * version == await ann.read(lambda it: it.seen)
 
 
-async def test_the_version_rises_once_all_members_run_one_release(cluster):
+async def test_the_version_rises_once_all_members_run_one_release(cluster, autojump_clock):
     """Commands and queries get the version of their place in the log, also after restarts."""
     await cluster.start(Wider, "cem")
     ann = await cluster.start(Witness, "ann", "bob")
@@ -100,7 +102,7 @@ async def test_the_version_rises_once_all_members_run_one_release(cluster):
         assert [False, True] == await replica.read(lambda it: it.seen)
 
 
-async def test_a_migration_of_the_application_runs_in_the_same_rollout(cluster):
+async def test_a_migration_of_the_application_runs_in_the_same_rollout(cluster, autojump_clock):
     """Neither version takes the other's place."""
     await cluster.start(Wider, "cem")
     await (await cluster.start(Witness, "ann", "bob")).do(Witness.note)
@@ -138,7 +140,7 @@ def test_a_later_version_stops_the_server():
         machine.restore(later.snapshot())
 
 
-async def test_a_command_cannot_load_a_backup_of_a_later_version(cluster, tmp_path):
+async def test_a_command_cannot_load_a_backup_of_a_later_version(cluster, autojump_clock, tmp_path):
     """Otherwise a restore during a rollout would succeed only on the upgraded servers."""
     ann = await cluster.start(Witness, *NAMES)
     await ann.do(Witness.note)
@@ -152,7 +154,7 @@ async def test_a_command_cannot_load_a_backup_of_a_later_version(cluster, tmp_pa
         run_at_library_version(1, backup.load, Witness())
 
 
-async def test_an_older_backup_is_loaded_with_read_only_rows(cluster, tmp_path):
+async def test_an_older_backup_is_loaded_with_read_only_rows(cluster, autojump_clock, tmp_path):
     """A restart makes them read-only, so an edit would otherwise fail only on some servers."""
     await cluster.start(WiderLabels, "cem")
     ann = await cluster.start(Labels, "ann", "bob")
