@@ -13,17 +13,19 @@ from urllib.request import getproxies, proxy_bypass_environment  # type: ignore[
 
 import anyio
 
+from catalog_balancer._httpx_threads import ExclusiveTransports
 from catalog_balancer.balancer import POLL_SECONDS, Balancer, pause
 from catalog_balancer.connection import EventLoop
 from catalog_balancer.discovery import Balancers
 from catalog_balancer.http_rules import Connections, Exchange
-from catalog_balancer.httpx_threads import ExclusiveTransports
 from catalog_balancer.pool import Endpoint, NoInstance
 
 BUFFER_BYTES_MAX: Final = 1 << 20
 """A response up to this length is read within its attempt, so a failure in it can be retried."""
-DEFAULT_LIMITS: Final = {"max_connections": 100, "max_keepalive_connections": 20}
-"""The `Limits` that both libraries use by default."""
+IN_FLIGHT_MAX: Final = 100
+"""The default of `Limits.max_connections` in both libraries."""
+_IDLE_MAX: Final = 20
+"""Their default of `Limits.max_keepalive_connections`."""
 UNLIMITED: Final = 1 << 30
 
 
@@ -43,7 +45,9 @@ class _Transport:
         is_own_route = settings.get("proxy") or settings.get("uds")
         self._proxies = getproxies() if trust_env and not is_own_route else {}
         self._proxied: dict[str, Any] = {}
-        self._limits = settings.get("limits") or self.library.Limits(**DEFAULT_LIMITS)
+        self._limits = settings.get("limits") or self.library.Limits(
+            max_connections=IN_FLIGHT_MAX, max_keepalive_connections=_IDLE_MAX
+        )
         self._in_flight_max = self._limits.max_connections
         if self._in_flight_max is None or settings.get("http2"):  # its connections are shared
             self._in_flight_max = UNLIMITED
