@@ -79,8 +79,9 @@ def _temporary_file() -> Iterator[Path]:
     if hasattr(os, "memfd_create") and descriptors.is_dir():
         with os.fdopen(os.memfd_create("own.pem"), "rb") as file:
             yield descriptors / str(file.fileno())
-    else:
-        with TemporaryDirectory() as folder:
+    else:  # also on Linux: conda-forge builds Python without `memfd_create`
+        memory = "/dev/shm"  # noqa: S108 - the folder in it is private, and has a random name
+        with TemporaryDirectory(dir=memory if os.access(memory, os.W_OK) else None) as folder:
             yield Path(folder, "own.pem")
 
 

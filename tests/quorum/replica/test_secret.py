@@ -227,8 +227,11 @@ def test_the_file_of_a_secret_is_private(tmp_path, caplog, before, after):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems need a temporary folder")
-def test_a_secret_needs_no_writable_folder(tmp_path, monkeypatch):
+@pytest.mark.parametrize("python", ["this one", "conda-forge"])
+def test_a_secret_needs_no_writable_folder(tmp_path, monkeypatch, python):
     """`quorum status` must work on a machine whose disk is full."""
+    if python == "conda-forge":
+        monkeypatch.delattr("os.memfd_create", raising=False)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
     assert SecretTls(NEW).client_context()
 
