@@ -104,6 +104,8 @@ class ServerCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """See `prometheus_client.registry.Collector.collect`."""
         yield from _of_statistics(self._server.statistics())
+        text = "Version of quorumkit's own replicated code in use; 0 for a low-level state machine."
+        yield _gauge("library_version", text, self._server.id, self._server.library_version)
         yield from _of_counters(self._server.id, self._server.counters())
         yield from _of_calls(self._server.id, call_meters(self._server))
         if expiry := certificate_expiry(self._server):

@@ -127,7 +127,7 @@ def test_the_program_ends_when_its_server_leaves(serve):
 @pytest.mark.long
 @needs_signals
 def test_a_registry_that_quorum_has_served_keeps_its_command(start, tmp_path, capfd):
-    """Release 0.6 allowed that. The new command does not hide the data behind an empty registry."""
+    """The registry's command does not hide the data behind an empty registry."""
     with blocking.serve(catalog.Registry(), directory=tmp_path / "data"):
         pass
     assert result(start("quorum serve catalog:Registry --data-dir data -- true")) == ("", 0)

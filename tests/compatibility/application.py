@@ -26,6 +26,7 @@ import catalog
 import quorum
 import rumor
 from catalog import parts
+from catalog.operator import Operator
 from catalog.parts import Policy, Token, Tokens
 from quorum.batteries import Dict, LeaseLost, Lock, Schedules, Table, hold
 from quorum.health import check
@@ -287,7 +288,7 @@ class RegistryUser:
         await self.registry.put(f"prices/{item}", b"5", cas=0)
 
     async def _register_briefly(self, item: str) -> None:
-        """0.7 asks for a compact outcome, and must fall back while a server runs 0.6."""
+        """This asks for a compact outcome, which the caller expands."""
         steps: list[parts.Step] = [
             parts.RegisterNode(catalog.Node("till", "127.0.0.1")),
             parts.RegisterService("till", catalog.Service("shop", item)),
@@ -459,8 +460,13 @@ async def read(user: User, priced: list[str]) -> dict[str, Any]:
         await trio.sleep(PAUSE_SECONDS)
 
 
+async def library_version(user: RegistryUser) -> tuple[int, str]:
+    version, text = await user.registry.with_token(ROOT_TOKEN).call(Operator.library_version)
+    return version, text
+
+
 ORDERS: dict[str, Any] = {
-    one.__name__: one for one in (become_ready, compare, follow, drop_log, read)
+    one.__name__: one for one in (become_ready, compare, follow, drop_log, read, library_version)
 }
 OPENINGS: dict[str, Any] = {"class": open_class, "sqlite": open_sqlite, "registry": open_registry}
 

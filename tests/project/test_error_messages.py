@@ -12,7 +12,7 @@ from catalog._rpc.errors import error_of, failure_of
 from catalog.errors import NoLeader
 from quorum import errors
 from quorum._calls.retry import indeterminate, unavailable
-from quorum._remote.protocol import VERSIONS, fields_of, result_of
+from quorum._remote.protocol import fields_of, result_of
 from quorumkit._errors import IN_DOUBT, NOT_WRITTEN
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -53,7 +53,7 @@ def test_an_error_and_its_copies_end_with_the_outcome(error, outcome):
 def test_both_protocols_send_only_the_reason(error):
     """The receiver's class adds the outcome again."""
     with pytest.raises(errors.QuorumError) as received:
-        result_of([1, *fields_of(error, VERSIONS.newest)])
+        result_of([1, *fields_of(error)])
     for each in (received.value, error_of(failure_of(1, error))):
         assert (each.reason, str(each)) == (error.reason, str(error))  # type: ignore[attr-defined]
 

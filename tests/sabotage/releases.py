@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from copy import deepcopy
+from unittest.mock import AsyncMock
 
 from quorum import Moment
 from quorum._calls import retry
@@ -13,6 +14,7 @@ from quorum._replica import replica
 from quorum._trio import applier
 from quorum._values.active_schema import ActiveSchema, release_of
 from quorum._values.translation import Translator
+from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from tests.sabotage.rows import Named, broken
 
 TESTS = "tests/quorum/calls/test_releases.py"
@@ -156,8 +158,25 @@ ROLLOUTS = "tests/compatibility/test_rollouts.py"
 @broken(Named(f"{LIBRARY}::test_the_version_rises_once_all_members_run_one_release"))
 def library_version_rises_early(patch):
     """The first leader uses the new behaviours, although a member may lack them."""
-    encode = Replicated.encode_library_version
-    patch.setattr(Replicated, "encode_schema", lambda self: encode(self, with_schema=True))
+    patch.setattr("quorum._calls.releases.OLDEST_LIBRARY_VERSION", NEWEST_LIBRARY_VERSION)
+
+
+@broken(Named(f"{LIBRARY}::test_nothing_runs_at_an_outdated_version"))
+def outdated_log_replayed(patch):
+    """Commands of library version 1 run under today's rules."""
+    patch.setattr("quorum._objects.replicated_object._check_not_outdated", lambda _version: None)
+
+
+@broken(Named(f"{LIBRARY}::test_a_first_command_waits_for_a_slow_activation"))
+def command_precedes_library_version(patch):
+    """A new cluster logs a command that no server will run."""
+    patch.setattr("quorum._calls.releases._wait_for_library_version", AsyncMock())
+
+
+@broken(Named(f"{LIBRARY}::test_a_switch_is_complete_and_visible"))
+def old_log_outlives_switch(patch):
+    """The next release would find entries that it cannot replay."""
+    patch.setattr("quorum.Server.take_snapshot", AsyncMock())
 
 
 @broken(Named(f"{ROLLOUTS}::test_a_rehearsal_shares_nothing_with_the_state"))

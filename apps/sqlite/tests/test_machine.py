@@ -34,7 +34,7 @@ def apply_entry(machine, payload: bytes) -> None:
 
 
 def apply(machine, *step) -> None:
-    """Apply an entry of 0.4, which needs no turn."""
+    """Apply an entry that needs no turn."""
     apply_entry(machine, cbor2.dumps(["ann", [step]]))
 
 

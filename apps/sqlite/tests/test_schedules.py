@@ -31,7 +31,7 @@ def test_sessions_and_activations_are_calls():
 
 
 @pytest.mark.parametrize("sender", ["ann", "zürich-1.database.example:7000"])
-@pytest.mark.parametrize("turn", [[], [7]], ids=["0.4", "present"])
+@pytest.mark.parametrize("turn", [[], [7]], ids=["any turn", "one turn"])
 def test_a_write_is_recognized_without_decoding_its_pages(sender, turn):
     """Its first bytes are enough."""
     write = [Step.WRITE, b"", b"id", 1, 0, 1, {0: [(0, bytes(4096))]}]

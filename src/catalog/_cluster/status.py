@@ -17,6 +17,7 @@ from catalog._cluster.members import KnownAgents
 from catalog._config.agent import AgentConfig
 from catalog._members import AgentDetails, AgentInfo, Role
 from catalog._rpc.offers import offered
+from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._net.addresses import format_address
 
 
@@ -138,6 +139,17 @@ class AgentStatus:
     async def inspect_cluster(self, _caller: Caller) -> AgentInfo:
         """Return `info`, but require operator permission. Interfaces use this to check for it."""
         return self.describe()
+
+    @offered(to_anyone=True)
+    async def library_versions(self, _caller: Caller) -> tuple[int, int, tuple[str, ...]]:
+        """Return this server's part of `Operator.library_version`.
+
+        That is the version in use (0 if the server is not running), the newest supported version
+        and, on a leader, the members that run another release.
+        """
+        if (server := self.server) is None:
+            return 0, NEWEST_LIBRARY_VERSION, ()
+        return server.library_version, NEWEST_LIBRARY_VERSION, server.statistics().other_releases
 
     @offered(to_anyone=True, servers_only=True)
     async def commands(self, _caller: Caller) -> tuple[str, ...]:

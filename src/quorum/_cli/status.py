@@ -33,6 +33,7 @@ from quorum._remote.core.connection import Greeting
 from quorum._remote.greetings import Answers, greet_all
 from quorum._remote.protocol import NO_RELEASE
 from quorum.errors import QuorumError, Unavailable
+from quorumkit._library_status import describe_library_version
 from quorumkit._net.addresses import address_list, format_address
 
 TIMEOUT: Final = 3.0
@@ -62,7 +63,7 @@ def run(options: Namespace) -> int:
     ready = {row[0] for row in rows if row[-1].startswith(_READY)}
     sys.stdout.flush()
     if greetings := _greetings_of_replicas(members, answers):
-        sys.stderr.write(f"{_describe_library_version(greetings)}\n")
+        sys.stderr.write(f"{_library_status(members, greetings)}\n")
     if len(members.voters) == 2:
         sys.stderr.write(f"Warning: {TWO_VOTERS}.\n")
     sys.stderr.write(f"{_describe_tolerance(members, ready)}\n")
@@ -76,16 +77,14 @@ def _greetings_of_replicas(members: Members, answers: Answers) -> list[Greeting]
     return [each for each in found if each.release != NO_RELEASE]
 
 
-def _describe_library_version(greetings: list[Greeting]) -> str:
-    """Say which library version the cluster uses, and which servers keep it from rising."""
-    used = max(each.library_version for each in greetings)
-    newest = max(each.supported_library_version for each in greetings)
-    text = f"The cluster uses library version {used}."
-    if older := [each.server for each in greetings if each.supported_library_version < newest]:
-        return f"{text} For version {newest}, upgrade quorumkit on {', '.join(older)}."
-    if used < newest:
-        return f"{text} Version {newest} waits until all members run the same release."
-    return text
+def _library_status(members: Members, greetings: list[Greeting]) -> str:
+    supported = {each.server: each.supported_library_version for each in greetings}
+    leader = next((each for each in greetings if each.leader == each.server), None)
+    return describe_library_version(
+        max(each.library_version for each in greetings),
+        {name: supported.get(name) for name in members.everyone},
+        [each.server for each in greetings if leader and each.release != leader.release],
+    )
 
 
 def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:

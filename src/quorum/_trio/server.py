@@ -34,7 +34,7 @@ from quorum._trio.backup_file import write_backup
 from quorum._trio.counters import CallMeter, Counters
 from quorum._trio.futures import Waiter
 from quorum._trio.loop import Loop
-from quorum._trio.upgrade import upgrade
+from quorum._trio.upgrade import upgrade, wait_for_library_switch
 from quorum.errors import ChangeRefused, DiskStalled, Indeterminate, QuorumError
 from quorum.pending._futures import differs
 from quorum.storage import StoredSnapshot
@@ -65,6 +65,7 @@ class Server:
         self._loop = loop
         self._pending = loop.pending
         self._meters = {"do": CallMeter(), "read": CallMeter()}
+        self._library_version: Callable[[], int] = lambda: 0
         self.amend_statistics: Callable[[Statistics], Statistics] | None = None
         """A hook that adjusts `statistics`, and thus readiness and metrics. It must not block.
 
@@ -252,6 +253,7 @@ class Server:
         """
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
+        await wait_for_library_switch(self._loop, self._library_version)
         await self._upgrade(version, founding=False)
 
     async def _upgrade(self, version: int, *, founding: bool) -> None:
@@ -365,6 +367,11 @@ class Server:
     def term(self) -> Term:
         """The newest term that this server has announced."""
         return self._loop.announced.term
+
+    @property
+    def library_version(self) -> int:
+        """The version of quorumkit's replicated code in use; 0 for a low-level state machine."""
+        return self._library_version()
 
     @property
     def applied_index(self) -> Index:

@@ -12,10 +12,24 @@ from quorum._core.events import NOT_REHEARSED
 from quorum._objects.failures import as_own_type, details_of
 from quorum._trio.loop import Loop
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
+from quorumkit._behaviours import INITIAL_LIBRARY_VERSION, NEWEST_LIBRARY_VERSION
 from quorumkit._tasks.nursery import background_tasks
 
 UPGRADE_TIMEOUTS: Final = 4
 """Election timeouts for which a request that was refused is repeated."""
+
+
+async def wait_for_library_switch(loop: Loop, library_version: Callable[[], int]) -> None:
+    """Let the leader raise the library version before an operator's upgrade runs migrations.
+
+    If another release holds that version back, the leader will refuse the migrations too, and name
+    the member.
+    """
+    with trio.move_on_after(UPGRADE_TIMEOUTS * loop.config.election_timeout):
+        while 0 < library_version() < NEWEST_LIBRARY_VERSION:  # noqa: ASYNC110 - it has no event
+            await trio.sleep(loop.config.heartbeat)
+    if library_version() == INITIAL_LIBRARY_VERSION:
+        raise ChangeRefused("the new cluster has not chosen its library version yet: try again")
 
 
 async def upgrade(loop: Loop, version: int, *, founding: bool) -> None:

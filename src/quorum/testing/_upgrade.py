@@ -24,6 +24,7 @@ from quorum._values.unions import TAG_PREFIX
 from quorum.errors import MachineFailed
 from quorum.testing._determinism import opened, state_bytes
 from quorum.testing._reference import without_sessions
+from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 
 _REMOVED: Final = "was removed or renamed: declare that with `@former_fields`"
 
@@ -170,11 +171,13 @@ def _rehearse(
 
 
 def _rehearse_on_backup(new: Callable[[], Any], backup: Path) -> None:
-    limits = {"window_max": WINDOW_MAX, "result_bytes_max": RESULT_BYTES_MAX}
+    limits: dict[str, Any] = {"window_max": WINDOW_MAX, "result_bytes_max": RESULT_BYTES_MAX}
     machine = opened(with_sessions(new(), **limits))
     with open_backup(backup) as (mark, chunks):
         resume_version(machine, mark.version, mark.index)
         machine.restore_chunks(chunks)()
+    if replicated := _object_of(machine):
+        replicated.library_version = NEWEST_LIBRARY_VERSION  # a cluster switches before it migrates
     if rehearsal := machine.rehearsal(machine.version):
         rehearsal()
 

@@ -103,8 +103,8 @@ def protecting(*names: str) -> Configure:
 
 
 @pytest.mark.long
-async def test_a_new_server_without_access_control_is_admitted_unless_it_runs_0_6(autojump_clock):
-    """Such a server would follow its own settings, and answer everybody."""
+async def test_a_new_server_without_access_control_is_admitted_if_it_checks_tokens(autojump_clock):
+    """Any other server would follow its own settings, and answer everybody."""
     async with open_cluster(Books, servers=1, clients=0, configure=protecting("s1")) as cluster:
         await cluster.start("s2")
 

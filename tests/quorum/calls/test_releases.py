@@ -526,7 +526,7 @@ async def test_a_new_client_works_with_old_and_new_servers(nursery):
 async def test_an_old_client_works_after_the_upgrade(nursery):
     """It skips the fields of a result that it does not know."""
     ann, links = await nursery.start(serve_over_tcp, "ann", New(), Members(voters=("ann",)))
-    await ann.server.upgrade(2)
+    await ann.server.upgrade(3)
     async with connect([links.address]) as client:
         assert Job("first") == await client.do(Old.add, Job("first"))
         await ann.do(New.add, NewJob("second", priority=5))

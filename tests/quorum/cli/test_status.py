@@ -136,9 +136,11 @@ def test_status_ends_with_how_many_servers_can_be_lost(monkeypatch, capsys, memb
 @pytest.mark.parametrize(
     ("versions", "line"),
     [
-        ([(2, 2), (1, 2)], "The cluster uses library version 2."),
-        ([(1, 2), (1, 1)], "library version 1. For version 2, upgrade quorumkit on b."),
-        ([(1, 2), (1, 2)], "Version 2 waits until all members run the same release."),
+        ([(3, 3), (2, 3)], "The cluster uses library version 3."),
+        ([(3, 3)], "The cluster uses library version 3."),
+        ([(2, 3), (2, 2)], "library version 2. For version 3, upgrade quorumkit on b."),
+        ([(2, 3)], "library version 2. For version 3, start or remove b."),
+        ([(2, 3), (2, 3)], "For version 3, run the same release on the leader and on b."),
     ],
 )
 def test_status_shows_the_library_version(monkeypatch, capsys, versions, line):
@@ -146,8 +148,10 @@ def test_status_shows_the_library_version(monkeypatch, capsys, versions, line):
 
     async def answers(*_):
         return {
-            (name, 7000): Greeting(Members(voters=("a", "b")), name, "a", True, "", "", (), "", *it)
-            for name, it in zip("ab", versions, strict=True)
+            (name, 7000): Greeting(
+                Members(voters=("a", "b")), name, "a", True, name, "", (), "", *it
+            )
+            for name, it in zip("ab", versions, strict=False)
         }
 
     monkeypatch.setattr(status, "greet_all", answers)

@@ -49,8 +49,7 @@ log = logging.getLogger("quorum.sqlite")
 class Step(IntEnum):
     """An entry of the log has its sender's name, steps with their arguments, and `State.turns`.
 
-    Entries of 0.4 lack the last field, and count in any turn. A server of 0.4 stops at an entry
-    that has it, and so does not apply it by other rules.
+    An entry without the last field counts in any turn; `schedules.py` wraps its calls in such.
     """
 
     WRITE = 0

@@ -30,7 +30,7 @@ class PagesAndSchedules(PageMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.schedules = Replicated(Schedules())
+        self.schedules = Replicated(Schedules(), awaits_activation=True)
         self.release = self.schedules.release
         self._sessions = Sessions(self.schedules)
         self._empty = self._sessions.snapshot()

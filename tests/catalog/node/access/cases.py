@@ -173,7 +173,8 @@ WAITING = ReadOptions(after=1, wait=0.01)
 CALLS: dict[str, list[Case]] = {
     OPEN: [case(AgentStatus.info), case(AgentStatus.ready), case(Operator.peers),
            case(Wan.datacenters), case(AgentControl.servers), case(HomeRoute.diagnose),
-           case(Tokens.enforcement), case(AccessServer.replication)],
+           case(Tokens.enforcement), case(AccessServer.replication),
+           case(AgentStatus.library_versions)],
     NOBODY: [
         case(AccessServer.bootstrap), case(Tokens.mode), case(Tokens.export),
         case(Tokens.set_mode, None), case(Tokens.set_mode, Mode(Access.WRITE, "dc1")),
@@ -221,7 +222,8 @@ CALLS: dict[str, list[Case]] = {
     "agent:write:n1": [case(AgentControl.leave), case(AgentControl.reload),
                        case(Membership.join_gossip, ("127.0.0.1:1",)),
                        case(AgentTokens.set, AgentToken.REPLICATION, "x")],
-    "operator:read": [case(Operator.health), case(Operator.autopilot_config),
+    "operator:read": [case(Operator.health), case(Operator.library_version),
+                      case(Operator.autopilot_config),
                       case(Settings.autopilot), case(AgentStatus.inspect_cluster)],
     "operator:write": [
         case(Operator.remove_peer, "s9"), case(Operator.transfer_leadership, "s9"),

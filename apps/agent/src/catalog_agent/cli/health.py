@@ -51,7 +51,7 @@ async def health(
             sys.stderr.write(f"waiting: {problem}\n")
         last = problem
         await trio.sleep(PAUSE_SECONDS)
-    _show(report, tolerance, via)
+    _show(report, await _library_version(via, stale=stale), tolerance, via)
     if problem:
         raise Failure(problem)
 
@@ -75,6 +75,17 @@ async def _check(via: Anywhere, tolerance: int | None, *, stale: bool) -> tuple[
     return report, problem
 
 
+async def _library_version(via: Anywhere, *, stale: bool) -> tuple[int, str]:
+    """Return `Operator.library_version`. Its absence does not make a cluster unhealthy."""
+    async with via.connect() as client:
+        try:
+            return await client.call(Operator.library_version, stale=stale)
+        except catalog.ProtocolError:
+            return 0, "This agent is too old to report the library version: ask an upgraded one."
+        except catalog.CatalogError as error:
+            return 0, f"The library version is unknown: {error}"
+
+
 def problem_of(report: HealthReport, tolerance: int | None) -> str:
     """Return why no server should be stopped now; empty if there is no such reason."""
     servers = report.servers
@@ -96,7 +107,9 @@ def problem_of(report: HealthReport, tolerance: int | None) -> str:
     return ""
 
 
-def _show(report: HealthReport, tolerance: int | None, via: Anywhere) -> None:
+def _show(
+    report: HealthReport, library: tuple[int, str], tolerance: int | None, via: Anywhere
+) -> None:
     rows = [
         (
             one.name,
@@ -110,9 +123,11 @@ def _show(report: HealthReport, tolerance: int | None, via: Anywhere) -> None:
         for one in report.servers
     ]
     wanted = report.tolerance_expected if tolerance is None else tolerance
+    version, status = library
     via.show(
-        attrs.asdict(report),
+        attrs.asdict(report) | {"library_version": version, "library_status": status},
         Table(("name", "gossip", "role", "healthy", "for", "contact", "index"), rows),
+        status,
         f"voters that may fail: {max(0, report.failure_tolerance)}, expected: {wanted}",
     )
 

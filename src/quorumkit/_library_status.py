@@ -1,0 +1,33 @@
+"""Tells operators a cluster's library version, and which members hold it back."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
+
+
+def describe_library_version(
+    active: int, supported: Mapping[str, int | None], other_releases: Sequence[str]
+) -> str:
+    """Return the line that `quorum status` and `catalog operator health` show.
+
+    Args:
+        active: the version that the cluster uses; 0 if no member reports it.
+        supported: the newest version that each member supports; None if it does not answer.
+        other_releases: the members whose application differs from the leader's.
+
+    """
+    newest = max([NEWEST_LIBRARY_VERSION, *filter(None, supported.values())])
+    text = f"The cluster uses library version {active}."
+    if not active:
+        text = "No server reports its library version."
+    steps = []
+    if older := [name for name, version in supported.items() if version and version < newest]:
+        steps.append(f"upgrade quorumkit on {', '.join(older)}")
+    if active < newest:
+        if silent := [name for name, version in supported.items() if version is None]:
+            steps.append(f"start or remove {', '.join(silent)}")
+        if other_releases and not steps:
+            steps.append(f"run the same release on the leader and on {', '.join(other_releases)}")
+    return f"{text} For version {newest}, {', and '.join(steps)}." if steps else text
