@@ -270,7 +270,10 @@ class ProtocolError(QuorumError, ValueError):
 
 
 class WrongCluster(ProtocolError):
-    """A peer was rejected because it is in another cluster or shares no protocol version."""
+    """A peer was rejected because it is in another cluster or shares no protocol version.
+
+    A server also stops with this error when a recovery has replaced its cluster.
+    """
 
 
 class StorageError(QuorumError):

@@ -11,8 +11,8 @@ detect the change, and no index is reused.
        entry has the highest term; break ties by the highest index.
     2. Run it again on that server, with --yes.
     3. Start it, and add the other servers with empty directories, as usual.
-    4. Never start the other servers on their old disks again. The new cluster rejects them, but a
-       majority of them would carry on as the old cluster.
+    4. Never start the other servers on their old disks again. They stop when they reach the
+       survivor, but until then a majority of them would carry on as the old cluster.
 
 This also recovers a file-level copy of a running server, provided that the copied data is intact.
 

@@ -22,6 +22,7 @@ from attrs import evolve
 from quorum._core import forwarding
 from quorum._core.effects import Admit, Refusal
 from quorum._core.events import MembersProposed
+from quorum._core.extensions import versions
 from quorum._core.messages import (
     ID_LENGTH_MAX,
     MEMBERS_BYTES_MAX,
@@ -52,6 +53,8 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
         state.refuse(event.tag, Refusal.CHANGE_PENDING)
     elif not event.members.voters:
         state.refuse(event.tag, Refusal.UNFIT)
+    elif outdated := _outdated_learners(state, event.members.voters):
+        state.refuse(event.tag, Refusal.TOO_OLD, outdated)
     elif not _can_count_majority(state, event.members.voters):
         is_early = _can_count_majority(state, event.members.voters, grace=True)
         state.refuse(event.tag, Refusal.TOO_EARLY if is_early else Refusal.NO_MAJORITY)
@@ -60,6 +63,15 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
     else:
         first = append_members(state, _towards(log.members, event.members))
         state.out.append(Admit(event.tag, first, state.term))
+
+
+def _outdated_learners(state: State, voters: tuple[NodeId, ...]) -> str:
+    """Describe the learners among these new voters that may be unable to apply the log."""
+    return "; ".join(
+        f"{name} stays a learner, because {why}"
+        for name in state.log.members.learners
+        if name in voters and name in state.peers and (why := versions.why_outdated(state, name))
+    )
 
 
 def _can_count_majority(state: State, voters: tuple[NodeId, ...], *, grace: bool = False) -> bool:
@@ -176,8 +188,9 @@ def watch_learner(state: State, name: NodeId, peer: Progress) -> None:
 def promote_learners(state: State) -> None:
     """Promote joining learners that have caught up, by an ordinary membership change.
 
-    A learner that no longer answers is skipped, because its promotion could cost the quorum. A
-    voter that is being replaced leaves in the same change, so the number of voters never falls.
+    A learner that no longer answers or is outdated is skipped, because its promotion could cost the
+    quorum. A voter that is being replaced leaves in the same change, so the number of voters never
+    falls.
     """
     members = state.log.members
     since = state.now - state.config.election_timeout
@@ -188,6 +201,7 @@ def promote_learners(state: State) -> None:
         name
         for name, peer in state.peers.items()
         if name in members.joining and peer.caught_up and peer.contact > since
+        if not versions.why_outdated(state, name)
     )
     if ready and state.is_settled:
         replaced = {old for _, old in _of(ready, members.replacing)}

@@ -72,6 +72,8 @@ class Progress:
     """The highest version of commands that the peer's machine understands; 0 if unknown."""
     release: int = 0
     """The `StateMachine.release` that the peer has reported with its version."""
+    release_index: Index = 0
+    """Our last index when the peer first reported that release; 0 until it has."""
     snapshot: Index = 0
     """The index of the last snapshot that was sent to the peer; 0 once the peer has caught up."""
     stale_round: int = -1

@@ -131,6 +131,7 @@ class Raft:
         machine_version: int = 1,
         machine_release: int = 0,
         machine_schemas: bytes = b"",
+        machine_has_digest: bool = False,
         searching: bool = False,
         applied: Index = 0,
         code: int = 0,
@@ -150,7 +151,8 @@ class Raft:
 
         If `code` identifies the application's code, the server is not ready until its state has
         been compared. If `difference` records a divergence from before the restart, the server
-        starts out outvoted or tied.
+        starts out outvoted or tied. With `machine_has_digest`, a learner that runs another release
+        becomes a voter only after its driver has reported `Digested`.
         """
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
@@ -165,6 +167,7 @@ class Raft:
             machine_version=machine_version,
             machine_release=machine_release,
             machine_schemas=machine_schemas,
+            machine_has_digest=machine_has_digest,
             identity=Identity(recovered.server_id),
             searching=searching,
             commit=applied or log.mark.index,

@@ -148,6 +148,8 @@ def on_append_reply(
     if reply.match is None and reply.hint_index < peer.match and reply.round > peer.match_round:
         identity.on_entries_lost(state, sender, peer)
         return
+    if reply.release != peer.release or not peer.release_index:
+        peer.release_index = state.log.last_index
     if reply.release != peer.release:
         schemas.on_release_changed(state, sender, reply.release)
     peer.contact, peer.version, peer.release = state.now, reply.version, reply.release

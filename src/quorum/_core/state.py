@@ -192,6 +192,8 @@ class State:
     """The highest version of commands that our machine understands."""
     machine_release: int
     """The `StateMachine.release` of our machine."""
+    machine_has_digest: bool = False
+    """True if the drivers of this cluster report digests of their states."""
     identity: Identity = ANONYMOUS
     """The server ID and cluster ID that we send to peers."""
     known_cluster: ClusterId = ""

@@ -35,10 +35,21 @@ def identity_of(roots: Iterable[object]) -> int:
     return int.from_bytes(sha256(" ".join(parts).encode()).digest()[:8]) if parts else 0
 
 
+def is_stable(roots: Iterable[object]) -> bool:
+    """Return whether another process with the same code computes the same `identity_of`."""
+    return not any(_PROCESS in part for root in roots for part in _describe(_definition(root)))
+
+
+def is_stock_agent(roots: Iterable[type]) -> bool:
+    """Return whether the only application code is the agent's, which is released with quorumkit."""
+    packages = {root.__module__.partition(".")[0] for root in roots if is_own(root)}
+    return packages == {"catalog_agent"}
+
+
 def note_import(method: Callable[..., Any]) -> None:
     """Record the current hash of a method's files, to survive module reloads."""
     if is_own(method):
-        method.__dict__[_HASH] = _hash_of_module(method) or token_hex()
+        method.__dict__[_HASH] = _hash_of_module(method) or f"{_PROCESS} {token_hex()}"
 
 
 def is_own(code: object) -> bool:

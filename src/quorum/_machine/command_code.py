@@ -40,6 +40,10 @@ class CommandCode:
     """Describes the commands for the other members; see `quorum._core.extensions.schemas`."""
     on_member_schemas: Callable[[Mapping[NodeId, bytes]], None] = lambda _: None
     """Gets the `schemas` of the members that have others, whenever they change."""
+    is_stable: bool = True
+    """False if the identity is random, because the code has neither files nor a `__release__`."""
+    is_stock_agent: bool = False
+    """True for the registry of `catalog agent`, whose commands follow the library version."""
 
     def runs_in(self, entry: Entry) -> bool:
         """Return whether this entry may run the application's code."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
 from hashlib import file_digest, sha256
-from importlib.machinery import ModuleSpec
+from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from importlib.util import find_spec, resolve_name
 from itertools import accumulate
 from pathlib import Path
@@ -73,13 +73,22 @@ def _read(spec: ModuleSpec) -> tuple[bytes, set[str]]:
         read = getattr(spec.loader, "get_data", None)  # it also reads from a zip file
         content = read(file) if read else Path(file).read_bytes()
     except OSError:
-        if not hasattr(sys, "frozen"):
-            raise
-        return _hash_of_bundle(), set()
+        if hasattr(sys, "frozen"):
+            return _hash_of_bundle(), set()
+        if extension := _extension_instead_of(spec):
+            return extension.read_bytes(), _neighbours(_top(spec.name), extension)
+        raise
     if file.endswith((".pyc", ".so", ".pyd")):
         start = _PYC_HEADER_BYTES if file.endswith(".pyc") else 0
         return content[start:], _neighbours(spec.name, Path(file))
     return content.replace(b"\r\n", b"\n"), _imports(content, spec.parent or "")
+
+
+def _extension_instead_of(spec: ModuleSpec) -> Path | None:
+    """Find the file into which Nuitka has compiled a module, whose origin is its missing source."""
+    folders = Path(spec.origin or "").parents[: spec.name.count(".") + 2]
+    files = (folder / f"{_top(spec.name)}{end}" for folder in folders for end in EXTENSION_SUFFIXES)
+    return next(filter(Path.exists, files), None)
 
 
 @cache

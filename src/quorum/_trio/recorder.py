@@ -15,6 +15,7 @@ silently.
 from __future__ import annotations
 
 from collections import deque
+from functools import cache
 from logging import WARNING
 from typing import Final
 
@@ -51,6 +52,17 @@ EXAMINED_ENTRIES_MAX: Final = 16
 
 CHANGES_STATE: Final = frozenset({Kind.COMMAND, Kind.VERSION})
 """The kinds of entries that run the application's code."""
+
+
+@cache
+def library_release() -> str:
+    """Return the installed release of quorumkit; empty in a bundle without package metadata."""
+    from importlib import metadata  # noqa: PLC0415 - slow, and not every server needs it
+
+    try:
+        return metadata.version("quorumkit")
+    except metadata.PackageNotFoundError:
+        return ""
 
 
 async def load_record(storage: Storage, server_id: ServerId) -> AppliedRecord | None:
@@ -120,6 +132,7 @@ class Recorder:
             code.identity,
             self.difference,
             has_triggers=code.has_triggers,
+            library_release=library_release(),
         )
         try:
             await self._storage.save_applied(record)

@@ -8,7 +8,8 @@ not trust the replay if any of the following holds:
 1. The state differs from the recorded digest.
 2. The commands after that digest return different results.
 3. The code was edited, and the log calls it after that digest. This includes commands that this
-   server never applied, because another server may have acknowledged them.
+   server never applied, because another server may have acknowledged them. An upgrade of the stock
+   agent is no edit, because the library version keeps the effect of its commands.
 4. The log contains a call that this release lacks, as after a rollback.
 
 An outvoted server needs no check, because it serves nothing until its state has been compared.
@@ -33,6 +34,7 @@ from quorum._core.messages import Digest, Index, Term
 from quorum._log import log_event
 from quorum._machine.command_code import CommandCode, UnreadableCall
 from quorum._trio.loop import Loop
+from quorum._trio.recorder import library_release
 from quorum.errors import MachineFailed
 from quorum.storage._acceptance import directory_of, load_accepted
 from quorum.storage._applied_record import AppliedRecord
@@ -80,7 +82,7 @@ async def _replay_if_trusted(loop: Loop, found: Recovered, record: AppliedRecord
     assert loop.recorder is not None
     problem = "" if record is None else await _replay_and_compare(loop, found, record)
     if problem and record != await load_accepted(loop.storage):
-        loop.take_leaders_state(problem, _refusal(loop, problem))
+        loop.take_leaders_state(problem, _refusal(loop, problem, _former_release(record)))
         return
     if problem:
         text = "%(server)s starts because an operator has accepted its replay, although %(problem)s"
@@ -124,10 +126,12 @@ async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecor
         gaps.add((recorded.results - loop.digests.position().results) % 2**64)
     if len(gaps) > 1:
         return _differs(proven, applied, "other results")
-    code = loop.recorder.code
+    code, former = loop.recorder.code, _former_release(record)
+    if former and code.is_stock_agent:
+        return ""
     if record.code != code.identity and _has_unproven_commands(code, found, record, proven):
         return (
-            f"the code was edited or has no file, and nothing shows that the commands "
+            f"{_describe_change(code, former)}, and nothing shows that the commands "
             f"after entry {proven} still have the effect that their callers were told of"
         )
     return ""
@@ -166,11 +170,33 @@ def _differs(after: Index, last: Index, what: str) -> str:
     return f"the commands in entries {after + 1} to {last} now give {what} than the first time"
 
 
-def _refusal(loop: Loop, problem: str) -> MachineFailed:
+def _former_release(record: AppliedRecord | None) -> str:
+    """Return the release of quorumkit that wrote the record, if it is known to be another one."""
+    if record is None or library_release() in ("", record.library_release):
+        return ""
+    return record.library_release
+
+
+def _describe_change(code: CommandCode, former_release: str) -> str:
+    if not code.is_stable:
+        return "the code has no file and no `__release__`, so it counts as edited"
+    return "the code has changed with the release" if former_release else "the code was edited"
+
+
+def _refusal(loop: Loop, problem: str, former_release: str) -> MachineFailed:
+    accept = f"`quorum accept {directory_of(loop.storage) or 'DIRECTORY'}`"
+    if former_release:
+        return MachineFailed(
+            f"{loop.id} did not stop cleanly with quorumkit {former_release}, and cannot restore "
+            f"its state with quorumkit {library_release()}: {problem}. No other server has sent "
+            f"the state, so it stops with its data intact. Start it once as it was deployed with "
+            f"{former_release}, stop it cleanly, and then start this release. Or accept what this "
+            f"release makes of the log, with {accept}"
+        )
     return MachineFailed(
         f"{loop.id} cannot restore its state from its log: {problem}. No other server has sent the "
         f"state, so it stops with its data intact. The old code must run once: start it, stop it "
         f"cleanly, and then start the new code. Or accept what this code makes of the log, with "
-        f"`quorum accept {directory_of(loop.storage) or 'DIRECTORY'}`. If the code is the same, a "
-        f'command is not deterministic: see "The old code must run once" in the runbook'
+        f"{accept}. If the code is the same, a command is not deterministic: "
+        f'see "The old code must run once" in the runbook'
     )

@@ -171,8 +171,9 @@ class Server:
 
         Raises:
             ValueError: an address is invalid; nothing was changed.
-            ChangeRefused: another change is in progress, `expected` does not match, or so many of
-                the remaining voters are down that the cluster would lose quorum.
+            ChangeRefused: another change is in progress, `expected` does not match, so many of
+                the remaining voters are down that the cluster would lose quorum, or a learner that
+                would become a voter has not shown that its release can apply the log.
             Overloaded: a new leader has not heard from one of these voters yet; retry.
 
         """

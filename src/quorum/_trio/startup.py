@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from logging import WARNING
+from logging import INFO, WARNING
 from math import inf
 from random import Random
 
@@ -34,6 +34,7 @@ from quorum._trio.recorder import load_record
 from quorum._trio.recovery import finish_recovery
 from quorum._trio.replay_check import applied_index_of, replay, stop_without_leader, without_tail
 from quorum._trio.server import Server, certificate_expiry, loop_of
+from quorum._trio.superseded import refuse_if_superseded, stop_when_superseded
 from quorum.errors import ConfigError, QuorumError
 from quorum.net._link import Link
 from quorum.net._tcp import TcpLinks
@@ -103,6 +104,17 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
         )
 
 
+def _log_unstable_identity(statistics: Statistics) -> None:
+    log_event(
+        INFO if statistics.members.everyone == (statistics.id,) else WARNING,
+        "code_not_identified",
+        "%(server)s cannot read the files of its code, so that code counts as different on each "
+        "server and after each restart. Migrations and repairs wait until all servers have the "
+        'same code: set `__release__ = "1.0"` in the class, and change it with each release',
+        server=statistics.id,
+    )
+
+
 def _log_expiry(server: NodeId, level: int, warning: str) -> None:
     log_event(level, "certificate_expires", "%(warning)s", server=server, warning=warning)
 
@@ -123,11 +135,8 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     kept, config = host.mark_in(recovered), host.adapt(config)
     check_version(machine, recovered.mark.version, recovered.mark.index)
     code = command_code_of(machine) if host.observer is None else None
-    record = (
-        await load_record(storage, found.server_id)
-        if machine.has_digest and host.observer is None
-        else None
-    )
+    has_digest = machine.has_digest and host.observer is None
+    record = await load_record(storage, found.server_id) if has_digest else None
     applied = kept.index if kept else 0
     if code is not None:
         recovered = without_tail(recovered, record)
@@ -141,6 +150,7 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         machine_version=machine.version,
         machine_release=machine.release,
         machine_schemas=code.schemas if code else b"",
+        machine_has_digest=has_digest,
         searching=True,
         applied=applied,
         code=code.identity if code else 0,
@@ -148,6 +158,9 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         # The entries after the snapshot run again, perhaps with another effect.
         agreed=min(record.agreed, recovered.mark.index) if record else 0,
     )
+    await refuse_if_superseded(storage, core.statistics())
+    if code is not None and not code.is_stable:
+        _log_unstable_identity(core.statistics())
     loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
     if kept is not None:
         await loop.applier.resume(kept)
@@ -166,6 +179,8 @@ def _start_duties(server: Server, nursery: trio.Nursery) -> None:
     if isinstance(loop.links, TcpLinks):
         keep = partial(keep_address, loop, loop.links.announcer, nursery)
         nursery.start_soon(loop.supervise, keep)
+        watch = partial(stop_when_superseded, loop, loop.links.announcer)
+        nursery.start_soon(loop.supervise, watch)
     nursery.start_soon(loop.supervise, partial(keep_differences, loop))
     nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
     folder = loop.storage.state_directory and loop.storage.state_directory.parent

@@ -8,7 +8,7 @@ from random import Random
 
 import trio
 
-from quorum._core.messages import Index, Members, NodeId, ServerId
+from quorum._core.messages import Identity, Index, Members, NodeId, ServerId
 from quorum.errors import ProtocolError
 from quorum.net._addresses import OwnAddress, candidates
 from quorum.net._connection import HANDSHAKE_TIMEOUT, Stream, read_bodies
@@ -21,6 +21,9 @@ from quorumkit._tasks.backoff import pauses
 
 PROBE_PAUSE_MIN, PROBE_PAUSE_MAX = 0.5, 60.0
 """Seconds between two probes of a peer that does not answer at the best of its addresses."""
+
+FOREIGN_REPORTS_MAX = 16
+"""Unread reports of members in another cluster. More are dropped, and repeated at the next dial."""
 
 
 class Announcer:
@@ -42,6 +45,9 @@ class Announcer:
         self._dial, self._open_probe = dial, open_probe
         self._members, self._members_index = Members(), 0
         self._has_probed_itself = False
+        self._report_foreign, self._foreign = trio.open_memory_channel[tuple[NodeId, Identity]](
+            FOREIGN_REPORTS_MAX
+        )
 
     @property
     def announcement(self) -> Announcement:
@@ -66,6 +72,21 @@ class Announcer:
         """Return the voters that `call_members` does not reach; none if it is not in use."""
         voters = self._members.voters if self._members.addresses else ()
         return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
+
+    def note_foreign(self, name: NodeId, address: Address, identity: Identity) -> None:
+        """Report a dialled server of another cluster, if it has a member's name and address.
+
+        An address from gossip does not count, because any server can claim a name there.
+        """
+        if name in self._members.everyone and (peer := self._peers.get(name)):
+            is_stored = name in dict(self._members.addresses) and address == peer.address
+            if is_stored or address == peer.given:
+                with suppress(trio.WouldBlock):
+                    self._report_foreign.send_nowait((name, identity))
+
+    async def wait_foreign_member(self) -> tuple[NodeId, Identity]:
+        """Return the next report of `note_foreign`."""
+        return await self._foreign.receive()
 
     def probe_members(self, nursery: trio.Nursery) -> None:
         """Start probing each member whose announced address differs from the stored one."""

@@ -27,7 +27,9 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn, TypeAlias
 
 import trio
+from attrs import evolve
 
+from quorum._core.messages import ANONYMOUS
 from quorum.errors import ProtocolError
 from quorum.net._framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
@@ -194,12 +196,17 @@ class Connection:
 
 
 async def greet(
-    stream: Stream, ours: Hello, *, limit: int, magic: bytes = MAGIC
+    stream: Stream,
+    ours: Hello,
+    *,
+    limit: int,
+    magic: bytes = MAGIC,
+    on_hello: Callable[[Hello], None] = lambda _: None,
 ) -> tuple[Hello, FrameReader]:
     """Do the dialler's side of the handshake. `limit` applies to the frames that follow.
 
     `magic` is empty where it was sent before. Raise `WrongCluster` if the other end belongs to
-    another cluster.
+    another cluster. `on_hello` gets the answer before the cluster IDs are compared.
     """
     if isinstance(stream, trio.SocketStream):
         tune(stream)
@@ -210,6 +217,7 @@ async def greet(
         if not (data := await _receive_some(stream, reader.missing)):
             raise ProtocolError(f"{_CUT}; if this lasts, {SECRET_HINT}")
         bodies = reader.feed(data)
+    on_hello(_decode_with_any_id(bodies[0], ours))
     return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
 
 
@@ -232,11 +240,15 @@ async def welcome(
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies = reader.feed(start) or await read_bodies(stream, reader)
     if check is not None:
-        check(decode_hello(bodies[0], ours=ours))
+        check(_decode_with_any_id(bodies[0], ours))
     await stream.send_all(frame(encode_hello(ours)))
     if len(bodies) > 1 or reader.buffered:
         raise ProtocolError("the caller did not wait for an answer")
     return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
+
+
+def _decode_with_any_id(body: bytes, ours: Hello) -> Hello:
+    return decode_hello(body, ours=evolve(ours, identity=ANONYMOUS))
 
 
 async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:

@@ -599,16 +599,17 @@ class TcpLinks(FindsCluster):
         server_id: ServerId,
         purpose: Purpose,
         raw: trio.SocketStream,
-        _address: Address,
+        address: Address,
     ) -> tuple[Stream, Hello, FrameReader]:
         """Exchange handshakes; the other end must be the server that the address was given for."""
         ours = self._hello(purpose)
-        stream: Stream = raw
-        if self.tls is None:
-            hello, reader = await greet(raw, ours, limit=FRAME_BYTES_MAX)
-        else:
-            stream = await self.tls.dial(raw, name)
-            hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=b"")
+
+        def note(hello: Hello) -> None:
+            if hello.sender == name and hello.identity.cluster_id != ours.identity.cluster_id:
+                self.announcer.note_foreign(name, address, hello.identity)
+
+        stream, magic = (raw, MAGIC) if self.tls is None else (await self.tls.dial(raw, name), b"")
+        hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=magic, on_hello=note)
         if hello.sender != name:
             raise ProtocolError(f"{hello.sender} is there, not {name}: correct the address")
         if server_id not in ("", hello.identity.server_id):

@@ -6,8 +6,14 @@
 from __future__ import annotations
 
 import re
+from time import time_ns
 
 _RECOVERED = re.compile(r"(.*)-([0-9a-f]{1,15})")
+
+
+def recovery_index_now() -> int:
+    """Return the default first index of a cluster recovered now: the time in microseconds."""
+    return time_ns() // 1000
 
 
 def split_id(cluster_id: str) -> tuple[str, int]:

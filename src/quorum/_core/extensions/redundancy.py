@@ -7,6 +7,7 @@ of Raft depends on this module.
 from __future__ import annotations
 
 from quorum._core.effects import Report
+from quorum._core.extensions import versions
 from quorum._core.messages import NodeId
 from quorum._core.progress import Mode, Progress
 from quorum._core.state import State
@@ -37,7 +38,7 @@ def review_if_due(state: State) -> None:
 
 
 def _review_member(state: State, name: NodeId, peer: Progress) -> None:
-    why = _why_behind(state, peer)
+    why = _why_not_promoted(state, name, peer) or _why_behind(state, peer)
     if why and why != peer.why_behind:
         text = (
             f"finds that {name} does not catch up: {why}. It has confirmed the log up to entry "
@@ -47,6 +48,14 @@ def _review_member(state: State, name: NodeId, peer: Progress) -> None:
     elif peer.why_behind and not why:
         state.out.append(Report("member_caught_up", f"finds that {name} has caught up"))
     peer.why_behind, peer.expected = why, state.commit
+
+
+def _why_not_promoted(state: State, name: NodeId, peer: Progress) -> str:
+    """Return why a learner's release has kept it from voting since the last review, or ""."""
+    is_overdue = name in state.log.members.learners and peer.release_index <= peer.expected
+    if is_overdue and peer.version and (why := versions.why_outdated(state, name)):
+        return f"{why}, so it gets no vote. See its log, and upgrade or remove it"
+    return ""
 
 
 def _why_behind(state: State, peer: Progress) -> str:

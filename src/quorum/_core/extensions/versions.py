@@ -8,7 +8,8 @@ configuration, it takes effect only when it is applied.
 
 A leader appends the entry only when every voter and learner has reported that it supports the
 version. A server with an older release may still be added later, or be downgraded. Its driver stops
-it at that entry or at a later snapshot, so it never applies a command with the wrong version.
+it at that entry or at a later snapshot, so it never applies a command with the wrong version. Such a
+server must not become a voter first, because its exit could cost the quorum: see `why_outdated`.
 
 A migration may fail on the real data, and an entry cannot be revoked. The migration is therefore
 *rehearsed* first, on the exact state that it will run against:
@@ -31,7 +32,7 @@ from typing import Final
 from quorum._core import forwarding
 from quorum._core.effects import Admit, Refusal
 from quorum._core.events import NOT_REHEARSED, UpgradeProposed
-from quorum._core.messages import Index, Kind, NodeId
+from quorum._core.messages import NO_VERSION, Index, Kind, NodeId
 from quorum._core.state import Pause, State
 
 PAUSE_TIMEOUTS: Final = 4
@@ -82,6 +83,27 @@ def other_releases(state: State) -> tuple[NodeId, ...]:
     ours = state.machine_version, state.machine_release
     peers = state.peers.items()
     return tuple(name for name, it in peers if it.version and (it.version, it.release) != ours)
+
+
+def why_outdated(state: State, name: NodeId) -> str:
+    """Return why a learner may be unable to apply the log; "" if nothing suggests it. Leaders only.
+
+    Storing entries proves nothing, because a server stops only when it applies them. Nor is its
+    version enough, because commands and snapshots can require a newer library or newer types. So a
+    learner with another release must report a digest, which shows how far it has applied the log.
+    """
+    peer, row = state.peers[name], state.comparison.others.get(name)
+    if not peer.release_index:
+        return ""
+    if peer.version == NO_VERSION:
+        return "it cannot compute the state from its log, and waits for a snapshot"
+    if peer.version < state.log.version:
+        return f"it supports version {peer.version}, and the log needs version {state.log.version}"
+    if peer.release == state.machine_release or not state.machine_has_digest:
+        return ""
+    if row and any(digest.index >= peer.release_index for digest in row.digests):
+        return ""
+    return "it runs another release, and has not shown that it can apply the log"
 
 
 def oldest_voter(state: State) -> NodeId | None:

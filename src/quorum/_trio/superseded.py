@@ -1,0 +1,84 @@
+"""Stops a server whose cluster has been replaced by a recovery or a restore.
+
+Otherwise a majority of the old servers would revive the old cluster just by booting. But a restored
+copy, such as a staging cluster, has the same kind of ID as a real successor (`extensions.lineage`),
+and often the same names and secret. It must not stop the original. So:
+
+1. Only a member that this server has dialled at its configured address counts. A caller never does.
+2. That member must have its original data directory, as after `quorum recover`, or else this server
+   must have started after the restore. A cluster that ran through a restore keeps running.
+
+The finding is saved in a file, because the successor may be unreachable at the next start.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from quorum._core.messages import ClusterId, Identity, NodeId
+from quorum._core.raft import Statistics
+from quorum._trio.loop import Loop
+from quorum.errors import WrongCluster
+from quorum.net._announcer import Announcer
+from quorum.storage import Storage
+from quorum.storage._acceptance import directory_of
+from quorumkit._net.cluster_ids import recovery_index_now, split_id, succeeds
+
+SUPERSEDED_FILE: Final = "superseded"
+"""The file in the data directory that contains the successor's cluster ID."""
+
+
+async def stop_when_superseded(loop: Loop, announcer: Announcer) -> None:
+    """Raise `WrongCluster` once a member turns out to belong to this cluster's successor."""
+    started = recovery_index_now()
+    while True:
+        name, theirs = await announcer.wait_foreign_member()
+        ours = loop.core.statistics()
+        if _is_successor(ours, name, theirs, started):
+            break
+    file = _file_of(loop.storage)
+    if file is not None:
+        with suppress(OSError):  # the server must stop even if its disk is full
+            _save(file, theirs.cluster_id)  # it blocks, so that no write is accepted meanwhile
+    raise _refusal(ours, theirs.cluster_id, file)
+
+
+async def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
+    """Raise `WrongCluster` if an earlier run has found the successor of this server's cluster."""
+    file = _file_of(storage)
+    if file is not None and file.exists():
+        successor = await trio.Path(file).read_text()
+        if succeeds(successor, ours.cluster_id):  # else this directory was recovered since
+            raise _refusal(ours, successor, file)
+
+
+def _is_successor(ours: Statistics, name: NodeId, theirs: Identity, started: int) -> bool:
+    is_survivor = (name, theirs.server_id) in ours.members.server_ids
+    has_returned = split_id(theirs.cluster_id)[1] < started
+    return succeeds(theirs.cluster_id, ours.cluster_id) and (is_survivor or has_returned)
+
+
+def _file_of(storage: Storage) -> Path | None:
+    directory = directory_of(storage)
+    return directory and directory / SUPERSEDED_FILE
+
+
+def _save(file: Path, successor: ClusterId) -> None:
+    with file.open("w") as stream:
+        stream.write(successor)
+        stream.flush()
+        os.fsync(stream.fileno())
+
+
+def _refusal(ours: Statistics, successor: ClusterId, file: Path | None) -> WrongCluster:
+    undo = f" and delete {file}" if file else ""
+    return WrongCluster(
+        f"{ours.id} has the data of the cluster with ID {ours.cluster_id}, which was recovered as "
+        f"{successor}, so it stops with its data intact. Move its directory aside, and start it "
+        f"with `join`. If the recovery was a mistake, stop the recovered cluster{undo}"
+    )
