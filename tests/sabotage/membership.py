@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from quorum._core import election, membership, replication, snapshots
+from quorum._core.extensions import versions
 from quorum._core.log import Log
 from quorum._core.majority import reached, won
 from quorum._core.messages import Entries, Members
@@ -144,6 +145,33 @@ def slow_learner_promoted(patch):
         peer.caught_up = True
 
     patch.setattr(membership, "watch_learner", sabotaged)
+
+
+@broken(
+    Named(
+        "tests/simulation/test_quorum_versions.py::test_no_leader_promotes_a_server_that_is_too_old"
+    )
+)
+def old_version_promoted(patch):
+    """A leader promotes a learner that does not support the version of the log."""
+    patch.setattr(versions, "why_outdated", lambda *_: "")
+
+
+@broken(
+    Named(
+        "tests/quorum/replica/test_outdated_learners.py::"
+        "test_an_outdated_learner_votes_only_after_its_upgrade"
+    )
+)
+def other_release_trusted(patch):
+    """A leader promotes a learner with another release that has only stored the log."""
+    why_outdated = versions.why_outdated
+
+    def sabotaged(state, name):
+        state.machine_has_digest = False
+        return why_outdated(state, name)
+
+    patch.setattr(versions, "why_outdated", sabotaged)
 
 
 @broken(Named(TESTS + "test_compare_and_set_on_the_configuration"))

@@ -5,13 +5,14 @@ from __future__ import annotations
 from attrs import evolve
 
 from catalog import BaseRegistry
+from catalog._cluster.membership import Membership
 from quorum._calls import retry
 from quorum._core import membership
 from quorum._core.extensions import readiness
 from quorum._core.state import State
 from quorum._machine.sessions import Sessions
 from quorum._remote.core import cluster
-from quorum._trio import recovery, server
+from quorum._trio import recovery, server, superseded
 from quorum.batteries import Leases
 from quorum.batteries import _lock as lock
 from quorum.net._memory import MemoryLink
@@ -25,6 +26,7 @@ BACKUP = "tests/quorum/cli/test_backup.py::test_"
 COMMAND = "tests/catalog/test_quorum_command.py::test_"
 LOST = "tests/quorum/trio/test_lost_disks.py::test_"
 STALLED = "tests/quorum/trio/test_stalled_disk.py::test_"
+SUPERSEDED = "tests/quorum/trio/test_superseded.py::test_"
 CLIENTS = Named(f"{BACKUP}clients_and_watchers_notice_a_restore_and_go_on")
 NUMBERS = Named(f"{BACKUP}two_restores_of_one_backup_use_no_number_twice")
 TIMEOUTS = Named(f"{STALLED}calls_end_at_their_timeout")
@@ -34,6 +36,35 @@ TIMEOUTS = Named(f"{STALLED}calls_end_at_their_timeout")
 def recovery_keeps_id(patch):
     """A recovered cluster keeps its ID, so the old servers take it for their own."""
     patch.setattr(recovery, "recovered_id", lambda old, _: old)
+
+
+@broken(Named(f"{SUPERSEDED}old_servers_that_boot_stop_and_can_join_again"))
+def old_cluster_revived(patch):
+    """An old server keeps running after it has reached the recovered cluster."""
+    patch.setattr(superseded, "_is_successor", lambda *_: False)
+
+
+@broken(Named(f"{SUPERSEDED}a_stopped_server_stays_out_while_the_survivor_is_down"))
+def successor_forgotten(patch):
+    """An old server forgets the recovery when it restarts."""
+    patch.setattr(superseded, "_save", lambda *_: None)
+
+
+@broken(Named(f"{SUPERSEDED}a_copy_at_the_address_of_a_member_stops_no_running_server"))
+def copy_stops_cluster(patch):
+    """A cluster that has run through a restore takes the copy for its successor."""
+    patch.setattr(superseded, "was_recovered_before", lambda *_: True)
+
+
+@broken(
+    Named(
+        "tests/catalog/cluster/test_identity.py::"
+        "test_a_restored_copy_that_joins_stops_no_running_server"
+    )
+)
+def copy_stops_registry(patch):
+    """A registry's server stops for any restored copy that joins its gossip pool."""
+    patch.setattr(Membership, "_is_copy", lambda *_: False)
 
 
 @broken(Named(f"{BACKUP}a_backup_replaces_only_those_of_its_cluster_and_of_its_predecessors"))

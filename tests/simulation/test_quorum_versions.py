@@ -5,8 +5,9 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from attrs import evolve
 
-from quorum._core.events import Proposed, UpgradeProposed
+from quorum._core.events import MembersProposed, Proposed, UpgradeProposed
 from quorum._core.extensions import versions
 from quorum._machine.state_machine import StateMachine
 from quorum.core import Entry
@@ -15,6 +16,7 @@ from quorum.lowlevel import CommandMachine, Members
 from tests.simulation.raft.world.faults import Faults, Pace, draw_config
 from tests.simulation.raft.world.machines import Workload
 from tests.simulation.raft.world.nemesis import Nemesis
+from tests.simulation.raft.world.node import Node
 from tests.simulation.raft.world.trace import Trace
 from tests.simulation.raft.world.world import World
 
@@ -104,3 +106,63 @@ def test_an_upgrade_without_the_version_check_stops_a_server(monkeypatch: pytest
     monkeypatch.setattr(versions, "_too_old", lambda *_: "")
     with pytest.raises(MachineTooOld):
         [rolled(seed) for seed in range(1, 13)]
+
+
+class WorldWithOldServer(World):
+    """The server "old" runs version 1, and exits when the log needs more."""
+
+    def start(self, node: Node) -> None:
+        self._choose_release(node)
+        super().start(node)
+
+    def _work(self, node: Node) -> None:
+        self._choose_release(node)
+        try:
+            super()._work(node)
+        except MachineTooOld:
+            self.crash(node, "too old")
+
+    def _choose_release(self, node: Node) -> None:
+        self.workload = evolve(self.workload, machine=lambda: made(1 if node.id == "old" else 2))
+
+
+def joined_after_upgrade(seed: int) -> tuple[int, set[str]]:
+    """Return how often the old server has exited, and all that were voters at any step."""
+    random = Random(seed)
+    config, spares = draw_config(random), ("new", "old")
+    world = WorldWithOldServer(
+        random,
+        members=Members(voters=("n1", "n2", "n3")),
+        spares=spares,
+        config=config,
+        faults=Faults(timed=("crash", "partition", "transfer"), interval=4.0, loss=0.05),
+        pace=Pace.draw(random, config.election_timeout),
+        workload=Workload(Release, lambda _: b"1"),
+        trace=Trace(keep=False),
+    )
+    tags, voters = iter(range(-1_000_000, 0)), set[str]()
+
+    def act() -> None:
+        if world.leader is not None and (leader := world.nodes[world.leader]).core:
+            now = leader.core.statistics()
+            if now.version == 1:
+                world.post(leader, UpgradeProposed(next(tags), 2))
+            elif "old" not in now.members.everyone:
+                members = evolve(now.members, learners=spares, joining=spares)
+                world.post(leader, MembersProposed(next(tags), members, now.members_index))
+        world.after(config.election_timeout * random.random(), act)
+
+    act()
+    Nemesis(world).begin()
+    while world.steps < STEPS:
+        world.advance()
+        if world.leader is not None and (core := world.nodes[world.leader].core):
+            voters.update(core.statistics().members.voters)
+    return world.counts["too old"], voters
+
+
+@pytest.mark.long
+def test_no_leader_promotes_a_server_that_is_too_old():
+    exits, voters = zip(*map(joined_after_upgrade, range(1, 5)), strict=True)
+    assert any(exits)
+    assert {"n1", "n2", "n3", "new"} == set().union(*voters)

@@ -27,6 +27,8 @@ class ClusterIdentity:
     id: str = ""
     """Empty until a cluster is known."""
     on_change: Callable[[], None] = lambda: None
+    is_copy: Callable[[str], bool] = lambda _: False
+    """Tells a server whether a recovered cluster runs beside its own, instead of replacing it."""
     _changed: trio.Event = field(factory=trio.Event, init=False)
 
     async def wait_known(self) -> None:
@@ -36,7 +38,7 @@ class ClusterIdentity:
 
     def accepts(self, theirs: str) -> bool:
         """Return whether an agent with this ID may answer our requests."""
-        return theirs == self.id or not self.id or succeeds(theirs, self.id)
+        return theirs == self.id or not self.id or self._is_successor(theirs)
 
     def check(self, theirs: str) -> None:
         """Raise `OtherCluster` unless an agent with this ID may answer our requests."""
@@ -53,8 +55,11 @@ class ClusterIdentity:
 
     def follow(self, theirs: str) -> None:
         """Adopt this ID only if it belongs to a successor, because its source may be untrusted."""
-        if self.id and succeeds(theirs, self.id):
+        if self.id and self._is_successor(theirs):
             self.replace(theirs)
+
+    def _is_successor(self, theirs: str) -> bool:
+        return succeeds(theirs, self.id) and not self.is_copy(theirs)
 
     def replace(self, cluster_id: str) -> None:
         """Take this ID in any case."""

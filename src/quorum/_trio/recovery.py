@@ -11,6 +11,7 @@ from __future__ import annotations
 from contextlib import closing
 from contextvars import Context
 from logging import WARNING
+from time import time_ns
 
 from attrs import evolve
 
@@ -31,7 +32,6 @@ from quorum._trio.offloader import Offloader
 from quorum._trio.snapshot_taker import SnapshotTaker
 from quorum.errors import ConfigError, MachineFailed, StorageError
 from quorum.storage import Storage
-from quorumkit._net.cluster_ids import recovery_index_now
 
 TERM_LEAP = 1 << 20
 """Added to the survivor's term, so that the new terms lie above those of the lost servers."""
@@ -51,7 +51,7 @@ def begin_recovery(
         )
     log = Log(found.mark, found.entries, found.base_term)
     old_id = log.members.cluster_id
-    index = recovery_index_now() if first_index is None else first_index
+    index = time_ns() // 1000 if first_index is None else first_index
     used = max(log.last_index + 1, first_index_of(old_id))
     if not used < index <= FIRST_INDEX_MAX:
         raise ConfigError(

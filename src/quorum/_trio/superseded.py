@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from pathlib import Path
+from time import time_ns
 from typing import Final
 
 import trio
@@ -27,7 +28,7 @@ from quorum.errors import WrongCluster
 from quorum.net._announcer import Announcer
 from quorum.storage import Storage
 from quorum.storage._acceptance import directory_of
-from quorumkit._net.cluster_ids import recovery_index_now, split_id, succeeds
+from quorumkit._net.cluster_ids import succeeds, was_recovered_before
 
 SUPERSEDED_FILE: Final = "superseded"
 """The file in the data directory that contains the successor's cluster ID."""
@@ -35,7 +36,7 @@ SUPERSEDED_FILE: Final = "superseded"
 
 async def stop_when_superseded(loop: Loop, announcer: Announcer) -> None:
     """Raise `WrongCluster` once a member turns out to belong to this cluster's successor."""
-    started = recovery_index_now()
+    started = time_ns()
     while True:
         name, theirs = await announcer.wait_foreign_member()
         ours = loop.core.statistics()
@@ -59,7 +60,7 @@ async def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
 
 def _is_successor(ours: Statistics, name: NodeId, theirs: Identity, started: int) -> bool:
     is_survivor = (name, theirs.server_id) in ours.members.server_ids
-    has_returned = split_id(theirs.cluster_id)[1] < started
+    has_returned = was_recovered_before(theirs.cluster_id, started)
     return succeeds(theirs.cluster_id, ours.cluster_id) and (is_survivor or has_returned)
 
 

@@ -333,6 +333,28 @@ async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eve
 
 
 @pytest.mark.long
+async def test_a_restored_copy_that_joins_stops_no_running_server(agents, eventually):
+    """A staging server was given the `join` of production."""
+    original = await agents.start_server("s1", bootstrap_expect=1)
+    await original.put("key", b"before")
+    backup, place = str(agents.directory / "backup"), str(agents.directory / "staging/raft")
+    await original.server.backup(backup)
+    line = ["backup", "restore", backup, place, "--name", "staging", "--cluster", "default"]
+    assert 0 == await trio.to_thread.run_sync(main, line)
+    staging = await agents.start_server("staging", join=[original.address])
+    await staging.put("key", b"staging")
+
+    async def is_reported() -> bool:
+        return bool((await original.call(Operator.health)).conflicting)
+
+    await eventually(is_reported)
+    assert ("staging",) == (await original.call(Operator.health)).conflicting
+    assert b"before" == (await original.get("key")).value
+    await original.put("key", b"after")
+    assert b"staging" == (await staging.get("key")).value
+
+
+@pytest.mark.long
 async def test_a_recovery_is_known_while_gossip_has_the_old_address(agents, eventually):
     """The client agent never notices that the server at that address has failed."""
     first = await agents.start_server("s1", bootstrap_expect=1)

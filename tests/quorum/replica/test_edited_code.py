@@ -561,3 +561,13 @@ async def test_an_operator_chooses_a_state_when_the_right_one_is_lost(tmp_path, 
             each.name: each.samples for each in ServerCollector(servers.servers["a"]).collect()
         }
         assert metrics["quorum_difference_last_index"][0].value > len(NAMES)
+
+
+async def test_a_command_of_a_class_that_was_defined_again_says_so(autojump_clock):
+    async with written(("ann",)) as cluster:
+        again = release()
+        with pytest.raises(TypeError, match=r"Users\.add was defined again.*close the server"):
+            await cluster.replicas["ann"].do(again.add, "cy")
+        await cluster.end(kill=False)
+        await cluster.run(again)
+        await cluster.replicas["ann"].do(again.add, "cy")

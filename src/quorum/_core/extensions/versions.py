@@ -8,8 +8,8 @@ configuration, it takes effect only when it is applied.
 
 A leader appends the entry only when every voter and learner has reported that it supports the
 version. A server with an older release may still be added later, or be downgraded. Its driver stops
-it at that entry or at a later snapshot, so it never applies a command with the wrong version. Such a
-server must not become a voter first, because its exit could cost the quorum: see `why_outdated`.
+it at that entry or at a later snapshot, so it never applies a command with the wrong version. Such
+a server must not become a voter first, because its exit could cost the quorum: see `why_outdated`.
 
 A migration may fail on the real data, and an entry cannot be revoked. The migration is therefore
 *rehearsed* first, on the exact state that it will run against:

@@ -1,0 +1,90 @@
+"""Servers of the real previous release that join too late, or are killed before their upgrade."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from importlib.metadata import version
+
+import pytest
+import trio
+
+import quorum
+from quorum.batteries import Counter
+from quorumkit import free_ports
+from tests.compatibility.releases import NEW, PREVIOUS
+from tests.quorum.net.helpers import wait_until
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(os.name == "nt", reason="it has only been tried on POSIX"),
+]
+
+AGENT = """
+import os, sys, trio, catalog
+from catalog_agent.registry import AgentRegistry, open_agent
+
+class Extended(AgentRegistry):
+    pass
+
+async def main(kind, end):
+    config = catalog.AgentConfig(
+        "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir="s1"
+    )
+    async with open_agent(config, globals()[kind]()) as agent:
+        if end == "kill":
+            for number in range(40):  # too much for a digest after each write
+                await agent.put(f"k{number}", bytes(100_000))
+            os._exit(0)
+        print(len(await agent.keys("k")), "keys")
+
+trio.run(main, *sys.argv[1:])
+"""
+
+
+async def test_a_server_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    async with quorum.serve(Counter(), directory=tmp_path / "n1", listen=first) as counter:
+        await counter.do(Counter.add, 1)
+        line = "-m quorum serve quorum.batteries:Counter --data-dir n2 --name n2"
+        arguments = *line.split(), "--listen", second, "--join", first
+        said = await trio.to_thread.run_sync(run, old, tmp_path, *arguments)
+        assert "install the later release" in said
+        assert ("n2",) == counter.server.statistics().members.learners
+        assert 2 == await counter.do(Counter.add, 1)
+
+        async with quorum.serve(Counter(), directory=tmp_path / "n2", listen=second, join=first):
+            await wait_until(lambda: "n2" in counter.server.statistics().members.voters)
+            assert 3 == await counter.do(Counter.add, 1)
+
+
+def test_a_killed_stock_agent_starts_with_the_next_release(old, tmp_path):
+    run(old, tmp_path, "-c", AGENT, "AgentRegistry", "kill")
+    assert "40 keys" in run(NEW, tmp_path, "-c", AGENT, "AgentRegistry", "stop")
+
+
+def test_a_killed_agent_with_its_own_class_names_both_releases(old, tmp_path):
+    """The advice is followed."""
+    program = tmp_path, "-c", AGENT, "Extended"
+    run(old, *program, "kill")
+    said = run(NEW, *program, "stop")
+    assert f"quorumkit {PREVIOUS}," in said
+    assert f"quorumkit {version('quorumkit')}:" in said
+    assert "edited" not in said
+    assert "40 keys" in run(old, *program, "stop")
+    assert "40 keys" in run(NEW, *program, "stop")
+
+
+def run(library, folder, *arguments):
+    """Run Python with a release until it exits, and return all its output."""
+    ended = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=folder,
+        env=library.environment,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=180,
+    )
+    return ended.stdout + ended.stderr

@@ -1,0 +1,126 @@
+"""Old servers stop when they reach their recovered cluster, but a restored copy stops nobody."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import trio
+
+import quorum
+from quorum._cli.app import main
+from quorum.batteries import Counter
+from quorum.errors import WrongCluster
+from tests.quorum.net.helpers import wait_until
+from tests.quorum.net.test_tls import Issuer
+from tests.quorum.trio.site import NAMES, Site
+
+pytestmark = pytest.mark.long
+
+
+class RecoveredSite(Site):
+    def __init__(self, nursery, home):
+        super().__init__(nursery, home)
+        self.refusals, self.tls = {}, {}
+
+    async def _serve(self, name, settings, task_status):
+        try:
+            await super()._serve(name, {"tls": self.tls.get(name)} | settings, task_status)
+        except WrongCluster as error:
+            if self.running.pop(name, None) is None:
+                raise  # it has not started
+            self.refusals[name] = str(error)
+
+    async def found(self):
+        await super().found()
+        await self.running["n1"].server.backup(self.home / "backup")
+
+    async def recover(self):
+        """Make the directory `new` a cluster of n3 alone, from the files of n3."""
+        shutil.copytree(self.home / "n3", self.home / "new")
+        await run("recover", self.home / "new", "--members", "n3", "--yes")
+
+    async def restore(self):
+        """Do the same from the backup."""
+        place = self.home / "new", "--name", "n3", "--cluster", "counter"
+        await run("backup", "restore", self.home / "backup", *place)
+
+
+async def run(*arguments):
+    assert 0 == await trio.to_thread.run_sync(main, [*map(str, arguments)])
+
+
+@pytest.fixture
+async def site(nursery, tmp_path):
+    return RecoveredSite(nursery, tmp_path)
+
+
+@pytest.mark.parametrize(("how", "has_tls"), [("recover", True), ("restore", False)])
+async def test_old_servers_that_boot_stop_and_can_join_again(site, how, has_tls):
+    if has_tls:
+        issuer = Issuer(site.home)
+        site.tls = {name: issuer.issue(name) for name in NAMES}
+    await site.found()
+    await site.stop(*NAMES)
+    await getattr(site, how)()
+    await site.start("n3", disk="new")
+    await site.start("n1", "n2")
+    await wait_until(lambda: len(site.refusals) == 2)
+    assert "was recovered as" in site.refusals["n1"]
+
+    for name in ("n1", "n2"):
+        await site.start(name, disk=f"empty-{name}")
+        await site.running["n3"].server.add_member(name, site.members[name])
+    await site.wait_whole(site.members)
+
+
+async def test_a_stopped_server_stays_out_while_the_survivor_is_down(site):
+    """The old majority has even run through the recovery, as behind a partition."""
+    await site.found()
+    await site.stop("n3")
+    await site.recover()
+    await site.start("n3", disk="new")
+    await wait_until(lambda: len(site.refusals) == 2)
+    await site.stop("n3")
+    for name in ("n1", "n2"):
+        with pytest.raises(WrongCluster, match=r"a mistake.*delete .*superseded"):
+            await site.start(name)
+        (site.home / name / "superseded").unlink()
+    await site.found()
+
+
+async def test_a_copy_at_the_address_of_a_member_stops_no_running_server(site, caplog):
+    await site.found()
+    await site.stop("n3")
+    await site.restore()
+    await site.start("n3", disk="new")
+    for name in ("n1", "n2"):
+        await wait_refused(caplog, "unreachable", name)
+    await site.stop("n3")
+    assert {} == site.refusals
+    await site.start("n3")
+    await site.wait_whole(site.members)
+
+
+async def test_a_copy_that_calls_stops_no_server(site, caplog):
+    """It has a member's name and files, and the original servers have restarted since."""
+    await site.found()
+    await site.stop(*NAMES)
+    await site.recover()
+    await site.found()
+    place = {"directory": site.home / "new", "listen": site.free.pop()}
+    async with quorum.serve(Counter(), name="n3", **place) as staging:
+        await staging.do(Counter.add, 100)
+        for name in ("n1", "n2"):
+            await staging.server.add_member(name, site.members[name])
+            await wait_refused(caplog, "connection_closed", name)
+        await site.wait_whole(site.members)
+    assert {} == site.refusals
+
+
+async def wait_refused(caplog, event, server):
+    def is_refusal(record):
+        source = getattr(record, "event", None), getattr(record, "server", None)
+        return source == (event, server) and "n3 belongs to the cluster" in record.getMessage()
+
+    await wait_until(lambda: any(map(is_refusal, caplog.records)))
