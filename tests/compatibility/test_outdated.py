@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from importlib.metadata import version
 
 import pytest
 import trio
 
+import catalog
 import quorum
 from quorum.batteries import Counter
+from quorum.blocking import connect
 from quorumkit import free_ports
 from tests.compatibility.releases import NEW, PREVIOUS
 from tests.quorum.net.helpers import wait_until
@@ -21,6 +25,16 @@ pytestmark = [
     pytest.mark.skipif(os.name == "nt", reason="it has only been tried on POSIX"),
 ]
 
+JOINER = """
+import sys, trio, catalog
+
+async def main(*join):
+    config = catalog.AgentConfig("s2", server=True, bind="127.0.0.1:0", data_dir="s2", join=join)
+    async with catalog.open_catalog(config):
+        await trio.sleep_forever()
+
+trio.run(main, *sys.argv[1:])
+"""
 AGENT = """
 import os, sys, trio, catalog
 from catalog_agent.registry import AgentRegistry, open_agent
@@ -59,6 +73,35 @@ async def test_a_server_of_the_previous_release_that_joins_gets_no_vote(old, tmp
             assert 3 == await counter.do(Counter.add, 1)
 
 
+def test_a_database_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+    import quorum_sqlite  # noqa: PLC0415 - an application
+
+    old.compile_sqlite_extension()
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    with (
+        quorum_sqlite.serve(directory=tmp_path / "n1", listen=first),
+        closing(sqlite3.connect(tmp_path / "n1", timeout=60)) as db,
+        connect(first) as operator,
+    ):
+        db.executescript("CREATE TABLE t (a)")
+        line = f"-m quorum_sqlite serve --data-dir n2 --name n2 --listen {second} --join {first}"
+        assert "install the later release" in run(old, tmp_path, *line.split())
+        assert ("n2",) == operator.status().members.learners
+        db.executescript("INSERT INTO t VALUES (1)")
+
+
+async def test_a_registry_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+    config = catalog.AgentConfig(
+        "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=tmp_path / "s1"
+    )
+    async with catalog.open_catalog(config) as agent:
+        await agent.put("key", b"before")
+        said = await trio.to_thread.run_sync(run, old, tmp_path, "-c", JOINER, agent.address)
+        assert "install the later release" in said
+        assert ("s1",) == agent.server.statistics().members.voters
+        await agent.put("key", b"after")
+
+
 def test_a_killed_stock_agent_starts_with_the_next_release(old, tmp_path):
     run(old, tmp_path, "-c", AGENT, "AgentRegistry", "kill")
     assert "40 keys" in run(NEW, tmp_path, "-c", AGENT, "AgentRegistry", "stop")
@@ -85,6 +128,6 @@ def run(library, folder, *arguments):
         capture_output=True,
         text=True,
         check=False,
-        timeout=180,
+        timeout=90,
     )
     return ended.stdout + ended.stderr

@@ -11,7 +11,8 @@ from attrs import define
 from quorum import command, migration
 from quorum.errors import ChangeRefused, MachineTooOld
 from quorum.lowlevel import Members
-from tests.quorum.replica.test_edited_code import written
+from quorumkit._tasks.nursery import background_tasks
+from tests.quorum.replica.test_edited_code import Servers
 
 
 @define
@@ -49,10 +50,9 @@ class WithCommand(Old):
 @asynccontextmanager
 async def joined(running, joining):
     """Yield a cluster of ann, which has added bob half a minute ago."""
-    async with written(("ann",)) as cluster:
-        await cluster.end(kill=False)
-        cluster.storages.clear()
-        await cluster.run(running)
+    async with background_tasks() as nursery:
+        cluster = Servers(nursery, running, Members(voters=("ann",)))
+        await cluster.start()
         await cluster.add("ann", "eva")
         await cluster.servers["ann"].take_snapshot(keep_tail=False)
         cluster.make_machine = joining

@@ -68,6 +68,7 @@ async def test_old_servers_that_boot_stop_and_can_join_again(site, how, has_tls)
     await wait_until(lambda: len(site.refusals) == 2)
     assert "was recovered as" in site.refusals["n1"]
 
+    assert 2 == await site.running["n3"].do(Counter.add, 1)
     for name in ("n1", "n2"):
         await site.start(name, disk=f"empty-{name}")
         await site.running["n3"].server.add_member(name, site.members[name])
