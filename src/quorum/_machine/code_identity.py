@@ -40,12 +40,6 @@ def is_stable(roots: Iterable[object]) -> bool:
     return not any(_PROCESS in part for root in roots for part in _describe(_definition(root)))
 
 
-def is_stock_agent(roots: Iterable[type]) -> bool:
-    """Return whether the only application code is the agent's, which is released with quorumkit."""
-    packages = {root.__module__.partition(".")[0] for root in roots if is_own(root)}
-    return packages == {"catalog_agent"}
-
-
 def note_import(method: Callable[..., Any]) -> None:
     """Record the current hash of a method's files, to survive module reloads."""
     if is_own(method):

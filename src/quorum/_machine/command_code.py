@@ -42,8 +42,8 @@ class CommandCode:
     """Gets the `schemas` of the members that have others, whenever they change."""
     is_stable: bool = True
     """False if the identity is random, because the code has neither files nor a `__release__`."""
-    is_stock_agent: bool = False
-    """True for the registry of `catalog agent`, whose commands follow the library version."""
+    follows_library_version: bool = False
+    """True for a class that is released with quorumkit, so that an upgrade is no edit."""
 
     def runs_in(self, entry: Entry) -> bool:
         """Return whether this entry may run the application's code."""

@@ -127,7 +127,7 @@ async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecor
     if len(gaps) > 1:
         return _differs(proven, applied, "other results")
     code, former = loop.recorder.code, _former_release(record)
-    if former and code.is_stock_agent:
+    if former and code.follows_library_version:
         return ""
     if record.code != code.identity and _has_unproven_commands(code, found, record, proven):
         return (

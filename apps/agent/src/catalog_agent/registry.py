@@ -22,6 +22,10 @@ from catalog_agent.features.restores import Restores, follow_restores
 class AgentRegistry(Registry):
     """The replicated class of `catalog agent`. Derive from it to add tables of your own."""
 
+    # Our commands change only with the library version, so the next release may replay the log of
+    # a killed agent. Subclasses do not inherit this promise.
+    _follows_library_version = True
+
     queries: Queries = Factory(Queries)
     history: History = Factory(History)
     restores: Restores = Factory(Restores)
