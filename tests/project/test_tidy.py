@@ -327,7 +327,14 @@ def test_the_library_with_its_tests_and_examples_needs_no_application():
         "tests/life/kinds/registry.py",  # only the balancer's tests run it
         *(  # long tests, which compare the applications with those of the previous release too
             f"tests/compatibility/{name}.py"
-            for name in ("application", "releases", "replay", "single_server", "test_public_api")
+            for name in (
+                "application",
+                "releases",
+                "replay",
+                "single_server",
+                "test_outdated",
+                "test_public_api",
+            )
         ),
     } == found
     assert not application.search((ROOT / "docs" / "reference" / "api.md").read_text())
