@@ -332,7 +332,10 @@ def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
 
 @pytest.mark.long
 async def test_an_old_server_ends_when_it_hears_of_a_recovery(tmp_path):
-    """Its program and its clients would go on writing to the former cluster."""
+    """Its program and its clients would go on writing to the former cluster.
+
+    But once it has a leader, it takes a cluster without any of its members for a restored copy.
+    """
 
     def configure(name, directory, **settings):
         return AgentConfig(
@@ -348,15 +351,14 @@ async def test_an_old_server_ends_when_it_hears_of_a_recovery(tmp_path):
     assert 0 == await trio.to_thread.run_sync(main, [*line, "--name", "b", "--cluster", "default"])
     new = configure("b", "new", bootstrap_expect=1)
 
-    async def run_until_it_hears() -> None:
-        async with catalog.open_replica(old, Counter()), catalog.connect(new.bind) as operator:
-            await operator.call(Membership.join_gossip, (old.bind,))
-            await trio.sleep(40)
-
     async with catalog.open_replica(new, Counter()) as recovered:
         assert 43 == await recovered.do(Counter.add, 1)
-        with pytest.raises(catalog.AgentFailed, match="was recovered"):
-            await run_until_it_hears()
+        async with catalog.open_replica(old, Counter()) as original:
+            assert 52 == await original.do(Counter.add, 10)
+            async with catalog.connect(old.bind) as operator:
+                await operator.call(Membership.join_gossip, (new.bind,))
+            await trio.sleep(1)
+            assert 62 == await original.do(Counter.add, 10)
         with pytest.raises(catalog.AgentFailed, match="was recovered"):
             async with catalog.open_replica(evolve(old, join=[new.bind]), Counter()):
                 raise AssertionError("the block has begun")
