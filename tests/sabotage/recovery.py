@@ -47,7 +47,7 @@ def old_cluster_revived(patch):
 @broken(Named(f"{SUPERSEDED}a_stopped_server_stays_out_while_the_survivor_is_down"))
 def successor_forgotten(patch):
     """An old server forgets the recovery when it restarts."""
-    patch.setattr(superseded, "_save", lambda *_: None)
+    patch.setattr(superseded, "write_durably", lambda *_: None)
 
 
 @broken(Named(f"{SUPERSEDED}a_copy_at_the_address_of_a_member_stops_no_running_server"))

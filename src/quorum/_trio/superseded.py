@@ -13,7 +13,6 @@ The finding is saved in a file, because the successor may be unreachable at the 
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 from pathlib import Path
 from time import time_ns
@@ -28,6 +27,7 @@ from quorum.errors import WrongCluster
 from quorum.net._announcer import Announcer
 from quorum.storage import Storage
 from quorum.storage._acceptance import directory_of
+from quorumkit._durable_files import write_durably
 from quorumkit._net.cluster_ids import succeeds, was_recovered_before
 
 SUPERSEDED_FILE: Final = "superseded"
@@ -45,7 +45,7 @@ async def stop_when_superseded(loop: Loop, announcer: Announcer) -> None:
     file = _file_of(loop.storage)
     if file is not None:
         with suppress(OSError):  # the server must stop even if its disk is full
-            _save(file, theirs.cluster_id)  # it blocks, so that no write is accepted meanwhile
+            write_durably(file, theirs.cluster_id.encode())  # it blocks, so no write gets in
     raise _refusal(ours, theirs.cluster_id, file)
 
 
@@ -67,13 +67,6 @@ def _is_successor(ours: Statistics, name: NodeId, theirs: Identity, started: int
 def _file_of(storage: Storage) -> Path | None:
     directory = directory_of(storage)
     return directory and directory / SUPERSEDED_FILE
-
-
-def _save(file: Path, successor: ClusterId) -> None:
-    with file.open("w") as stream:
-        stream.write(successor)
-        stream.flush()
-        os.fsync(stream.fileno())
 
 
 def _refusal(ours: Statistics, successor: ClusterId, file: Path | None) -> WrongCluster:
