@@ -158,16 +158,20 @@ async def test_an_agent_that_has_used_a_recovered_cluster_knows_its_id(agents):
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["s2", ""])
 async def test_only_an_agent_tells_of_a_recovery_by_its_call(agents, name):
-    """A client must not be able to stop a server."""
+    """A client must not be able to redirect an agent. A running server follows neither of them."""
     server = await agents.start("s1", **SOLE)
     await server.put("key", b"value")
-    identity = server.node.agents.identity
+    agent = await agents.start("c", join=[server.address])
+    identity = agent.node.agents.identity
+    await identity.wait_known()
     recovered = f"{identity.id}-5"
     async with open_connections(name) as connections:
         connections.identity.learn(recovered)
-        with suppress(Unavailable):
-            await connections.reach([parse_address(server.address)])
+        for called in (server, agent):
+            with suppress(Unavailable):
+                await connections.reach([parse_address(called.address)])
     assert bool(name) == (recovered == identity.id)
+    assert recovered != server.node.agents.identity.id
 
 
 @pytest.mark.long
