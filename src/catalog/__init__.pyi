@@ -54,6 +54,7 @@ from catalog.errors import AppliedWithoutResult as AppliedWithoutResult
 from catalog.errors import CatalogError as CatalogError
 from catalog.errors import ConfigError as ConfigError
 from catalog.errors import Indeterminate as Indeterminate
+from catalog.errors import LockHeld as LockHeld
 from catalog.errors import NoLeader as NoLeader
 from catalog.errors import NoPath as NoPath
 from catalog.errors import NoServers as NoServers

@@ -13,6 +13,7 @@
     ├── NotRegistered   a report for a service or check that is not registered with this agent
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
+    ├── LockHeld        a lock was tried with `wait=False`, and is not free
     ├── SessionLost     a session or lock was lost before its block exited
     ├── RowLost         a row of `Catalog.keep` may have been lost before its block exited
     ├── ConfigError     an invalid setting; nothing was started
@@ -33,6 +34,7 @@ from quorum.errors import (
     ConfigError,
     Denied,
     Indeterminate,
+    LockHeld,
     Overloaded,
     ProtocolError,
     QuorumError,
@@ -189,6 +191,7 @@ __all__ = [
     "CatalogError",
     "ConfigError",
     "Indeterminate",
+    "LockHeld",
     "NoLeader",
     "NoPath",
     "NoServers",

@@ -9,6 +9,9 @@ from attrs import evolve, field, fields, fields_dict, frozen
 
 from quorum.errors import ConfigError
 
+DISK_GRACE = 2.0
+"""The default of `Config.disk_grace`, in seconds."""
+
 
 @frozen(kw_only=True)
 class Tuning:
@@ -97,7 +100,8 @@ class Config:
             commands `Indeterminate`. `open_replica` always enables it.
         disk_grace: how long a disk write may take before the server steps down, rejects requests
             and reports that it is not ready. This keeps a stalled disk from blocking the cluster or
-            its clients. Set it above the longest acceptable `fsync`.
+            its clients. Set it above the longest acceptable `fsync`. A longer `election_timeout`
+            raises it to the same value.
         commit_delay: how long an idle leader waits before notifying followers of a commit, unless
             entries or a heartbeat carry the commit index first. Smaller values unblock follower
             reads sooner; 0 costs one extra message per isolated write.
@@ -125,7 +129,7 @@ class Config:
     campaign_at_start: bool = False
     read_lease: float | None = None
     forward: bool = False
-    disk_grace: float = 2.0
+    disk_grace: float = DISK_GRACE
     commit_delay: float = 0.005
     command_bytes_max: int = 8 << 20
     message_bytes_max: int = 1 << 20
@@ -151,11 +155,10 @@ class Config:
             raise ConfigError("campaign_at_start needs pre_vote")
         if self.commit_delay < 0:
             raise ConfigError(f"commit_delay is {self.commit_delay} s, must not be negative")
-        if self.disk_grace < self.election_timeout:
-            raise ConfigError(
-                f"disk_grace is {self.disk_grace} s, must be at least election_timeout "
-                f"({self.election_timeout} s)"
-            )
+        if self.disk_grace < (least := min(self.election_timeout, DISK_GRACE)):
+            raise ConfigError(f"disk_grace is {self.disk_grace} s, must be at least {least} s")
+        # A computed default would not do, because `evolve` passes the old value explicitly.
+        object.__setattr__(self, "disk_grace", max(self.disk_grace, float(self.election_timeout)))
         if self.command_bytes_max > self.tuning.uncommitted_bytes_max:
             raise ConfigError(
                 f"command_bytes_max is {self.command_bytes_max}, must be at most "

@@ -17,6 +17,7 @@ The most common ones are also exported from `quorum`. The full hierarchy is::
  ├── AppliedWithoutResult     applied successfully, but the result cannot be returned
  ├── SessionExpired           a client session has expired; its commands are rejected
  ├── ClusterRecovered         the client's cluster was recovered or restored; writes may be lost
+ ├── LockHeld                 a lock was tried with `wait=False`, and is not free
  ├── MachineFailed            the state machine raised; the server stops
  │   └── MachineTooOld        the cluster uses a version that this release does not support
  ├── Stopped                  this server has shut down; `in_doubt` gives the request's outcome
@@ -75,6 +76,12 @@ __all__ = [
 
 _FILES_UNCHANGED: Final = "The files were not changed."
 
+SEARCHING: Final = (
+    "this server has no data, and waits to hear from the other members whether a cluster "
+    "exists: start all of them. The log names those that it cannot reach"
+)
+"""Why an initial member has no leader before the bootstrap."""
+
 
 class QuorumError(Exception):
     """Base class of the errors that `quorum` and `catalog` raise."""
@@ -99,6 +106,9 @@ class NotLeader(Unavailable):
     Nothing was written. Retry on `leader`, or on any other server if `leader` is None.
     """
 
+    why_no_leader: str = "no leader is known: retry shortly"
+    """The explanation in the message if there is neither a `leader` nor a `silent` voter."""
+
     def __init__(self, leader: str | None, silent: tuple[str, ...] = ()) -> None:
         super().__init__(leader, silent)
         self.leader = leader
@@ -114,7 +124,7 @@ class NotLeader(Unavailable):
             silent = ", ".join(self.silent)
             detail = f"without a majority no leader is known, and there is no answer from {silent}"
         else:
-            detail = "no leader is known: retry shortly"
+            detail = self.why_no_leader
         return f"not the leader; {detail}"
 
 
@@ -228,6 +238,13 @@ class ClusterRecovered(QuorumError, InterruptedRequest):
     this error once, for all calls that it sent together, and so does each of its watches. Later
     calls go to the recovered cluster. `in_doubt` indicates whether this request may have taken
     effect before the recovery.
+    """
+
+
+class LockHeld(QuorumError):
+    """A lock that was tried with `wait=False` is not free.
+
+    The block did not run, and the caller is not queued. Skip the work, or try again later.
     """
 
 

@@ -22,7 +22,7 @@ from attrs import frozen
 
 from quorum._core.messages import Index, NodeId, Term
 from quorum._core.raft import Statistics
-from quorum.errors import CHOOSE_A_STATE, END_A_TIE, describe_loss
+from quorum.errors import CHOOSE_A_STATE, END_A_TIE, SEARCHING, describe_loss
 
 __all__ = ["NO_VOTE", "Readiness", "check", "describe_loss"]
 
@@ -109,10 +109,7 @@ def _why_no_leader(statistics: Statistics) -> str:
             f"so, and one of them needs `quorum recover`"
         )
     if statistics.searching:
-        return (
-            "this server has no data, and waits to hear from the other members whether a cluster "
-            "exists: start all of them. The log names those that it cannot reach"
-        )
+        return SEARCHING
     if statistics.silent:
         return f"no leader is known, and there is no answer from {', '.join(statistics.silent)}"
     return "no leader is known: an election is under way"

@@ -184,7 +184,8 @@ async def call_founders(
         if not founders or not agents.me.alive:
             await agents.wait_change()
             continue
-        silent = server.statistics().silent
+        statistics = server.statistics()
+        silent = founders.keys() - {server.id} if statistics.searching else statistics.silent
         gone = {
             name: parse_address(address)
             for name, address in founders.items()

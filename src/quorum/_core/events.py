@@ -32,18 +32,24 @@ Ticket: TypeAlias = int
 class Recovered:
     """The persistent state of Figure 2, as loaded from storage at startup.
 
-    The log may still contain entries that the snapshot covers, but there is no gap between the
-    snapshot and the log: `entries.first <= mark.index + 1`.
+    `mark` is the snapshot of the last durable `Trim` or `Persist.reset`, which is not always the
+    newest one on disk. The log must contain the snapshot's last entry, or begin directly after it.
+    `Raft` raises `ValueError` if the fields contradict each other.
     """
 
     term: Term = 0
     vote: NodeId | None = None
     mark: SnapshotMark = field(factory=SnapshotMark)
     entries: Entries = field(factory=lambda: Entries(first=1))
-    base_term: Term = 0
-    """The term of the entry just before `entries.first`."""
+    base_term: Term = field()
+    """The term of the entry just before `entries.first`. Required unless the log begins at entry 1
+    or directly after the snapshot."""
     server_id: ServerId = ""
     """Identifies the data directory."""
+
+    @base_term.default
+    def _implied_base_term(self) -> Term:
+        return self.mark.term if self.entries.first == self.mark.index + 1 else 0
 
 
 @final

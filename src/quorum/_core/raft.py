@@ -153,7 +153,11 @@ class Raft:
         been compared. If `difference` records a divergence from before the restart, the server
         starts out outvoted or tied. With `machine_has_digest`, a learner that runs another release
         becomes a voter only after its driver has reported `Digested`.
+
+        Raises `ValueError` if `recovered` contradicts itself.
         """
+        if problem := _contradiction_in(recovered):
+            raise ValueError(f"`Recovered` contradicts itself, so {id} cannot start: {problem}")
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
             id=id,
@@ -561,3 +565,36 @@ class Raft:
     def statistics(self) -> Statistics:
         """Return the current state, for monitoring and tests."""
         return statistics_of(self._state)
+
+
+def _contradiction_in(recovered: Recovered) -> str:
+    """Return why no correct driver can have stored this state, or an empty string.
+
+    A server that is wrong about its log or its term could elect a leader that lacks committed
+    entries (§5.4.1), or vote twice in one term.
+    """
+    mark, entries = recovered.mark, recovered.entries
+    base, terms = entries.first - 1, [recovered.base_term, *entries.terms]
+    remedy = "Pass the snapshot and the `base_term` of the last `Trim` or `Persist.reset`"
+    if {len(entries.stamps), len(entries.kinds), len(entries.payloads)} != {len(entries)}:
+        return "the columns of `entries` differ in length. Pass the entries as they were persisted"
+    if not 0 <= base <= mark.index <= entries.last:
+        return (
+            f"a log of {len(entries)} entries from index {entries.first} does not continue the "
+            f"snapshot at entry {mark.index}. {remedy}"
+        )
+    if (term := terms[mark.index - base]) != mark.term:
+        return (
+            f"entry {mark.index} has term {term} in the log, but {mark.term} in the snapshot. "
+            f"{remedy}"
+        )
+    if (base == 0) != (recovered.base_term == 0):
+        return f"entry {base} cannot have the `base_term` {recovered.base_term}. {remedy}"
+    if terms != sorted(terms):
+        return "the terms in the log decrease. A `Persist` replaces all entries from its first on"
+    if recovered.term < terms[-1]:
+        return (
+            f"`term` is {recovered.term}, but the log ends in term {terms[-1]}. Pass the term and "
+            f"the vote of the last `Persist`"
+        )
+    return ""

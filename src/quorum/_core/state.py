@@ -38,6 +38,7 @@ from quorum._core.messages import (
     Term,
 )
 from quorum._core.progress import Progress
+from quorum.errors import SEARCHING
 
 if TYPE_CHECKING:
     from random import Random
@@ -442,6 +443,8 @@ class State:
             reason = Refusal.REMOVED
         elif reason is Refusal.NOT_LEADER and self.stalled:
             reason = Refusal.STALLED
+        elif reason is Refusal.NOT_LEADER and self.awaits_search:
+            detail = SEARCHING
         leader = self.known_leader
         self.out.append(Refuse(tag, reason, leader if leader != self.id else None, detail))
 
@@ -517,6 +520,11 @@ class State:
     def is_settled(self) -> bool:
         """True if this leader has committed its configuration, and an entry of its own term."""
         return self.commit >= max(self.term_start, self.log.members_index)
+
+    @property
+    def awaits_search(self) -> bool:
+        """True if this initial member asks for no votes, because a cluster may exist already."""
+        return self.searching and bool(self.log.members.voters) and not self.log.last_index
 
     @property
     def stalled(self) -> bool:

@@ -13,6 +13,9 @@ class Expiring(ABC):
 
     Replicas change only through log entries, so under `open_replica` the leader proposes `tick`
     when `next_expiry` is reached. All replicas then expire the same contents at the same entry.
+
+    A subclass implements `next_expiry` and `_expire(now)`, which removes everything that is due at
+    the cluster time `now`, in seconds. Do not override `tick`.
     """
 
     @abstractmethod

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from copy import copy
 from functools import partial
 from itertools import count
 from logging import WARNING
@@ -408,6 +409,13 @@ class Client(Generic[S]):
 
     async def _ask(self, operation: str, *arguments: object) -> Any:
         return await self._shared.driver.run(self._shared.call(operation, *arguments))
+
+
+def with_own_view(client: Client[S]) -> Client[S]:
+    """Return a client for a background task, which must not consume `ClusterRecovered`."""
+    shared = copy(client._shared)  # noqa: SLF001 - of this module
+    shared.view = View()
+    return Client(shared, client._path, token=client._token)  # noqa: SLF001 - as above
 
 
 async def read_as_json(client: Client, field: str, *, stale: bool = False) -> bytes:

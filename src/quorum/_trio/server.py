@@ -416,7 +416,9 @@ class Server:
     async def wait_role_change(self, after: Announce | None = None) -> Announce:
         """Wait for an announcement (role, term, leader) other than `after`, and return it.
 
-        Rapid announcements may be coalesced, but the latest is always delivered.
+        Rapid announcements may be coalesced, but the latest is always delivered while the server
+        runs. One that is closing may raise `Stopped` only after its successor leads, so use
+        `quorum.batteries.leading` for work that must not overlap.
         """
         await trio.lowlevel.checkpoint()
         self._pending.raise_if_closed()

@@ -35,7 +35,7 @@ from quorum._trio.recovery import finish_recovery
 from quorum._trio.replay_check import applied_index_of, replay, stop_without_leader, without_tail
 from quorum._trio.server import Server, certificate_expiry, loop_of
 from quorum._trio.superseded import refuse_if_superseded, stop_when_superseded
-from quorum.errors import ConfigError, QuorumError
+from quorum.errors import SEARCHING, ConfigError, QuorumError
 from quorum.net._link import Link
 from quorum.net._tcp import TcpLinks
 from quorum.pending._futures import stopped
@@ -92,11 +92,12 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
             server=statistics.id,
         )
     elif not statistics.removed:  # a removed server has already logged why it has no leader
+        why = SEARCHING if statistics.searching else "without an answer: %(silent)s"
         log_event(
             WARNING,
             "no_leader",
             "%(server)s has had no leader for %(seconds)d s, so it accepts no writes. Voters: "
-            "%(voters)s; without an answer: %(silent)s",
+            f"%(voters)s; {why}",
             server=statistics.id,
             seconds=seconds,
             voters=", ".join(statistics.members.voters),

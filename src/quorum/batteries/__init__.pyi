@@ -14,6 +14,7 @@ from quorum.batteries._election import leading as leading
 from quorum.batteries._job_records import JobStatus as JobStatus
 from quorum.batteries._job_records import Run as Run
 from quorum.batteries._job_records import RunStatus as RunStatus
+from quorum.batteries._keep_alive import keep_alive as keep_alive
 from quorum.batteries._leases import Change as Change
 from quorum.batteries._leases import Changes as Changes
 from quorum.batteries._leases import ChangesLost as ChangesLost
@@ -27,3 +28,4 @@ from quorum.batteries._lock import hold as hold
 from quorum.batteries._scheduling.jobs import every as every
 from quorum.batteries._scheduling.schedules import Schedules as Schedules
 from quorum.batteries._value import Value as Value
+from quorum.errors import LockHeld as LockHeld

@@ -204,9 +204,14 @@ def _size(change: Change[Any]) -> int:
     return size_of(change.key) + size_of(change.value)
 
 
-def _deadline(ttl: float, at: Moment) -> float:
+def check_ttl(ttl: float) -> None:
+    """Raise `ValueError` unless this is a valid TTL, in seconds."""
     if not 0 < ttl < inf:
         raise ValueError(f"ttl is {ttl} s, must be above 0 and finite")
+
+
+def _deadline(ttl: float, at: Moment) -> float:
+    check_ttl(ttl)
     return at.time + ttl
 
 

@@ -2,6 +2,7 @@
 
 async with hold(lock) as token: ...        # this block alone, once
 async with hold(locks, name="pump"): ...   # one of many locks, by name
+async with hold(lock, wait=False): ...     # raises `LockHeld` instead of waiting
 
 **The lease** frees the lock when its holder crashes. It is measured in cluster time and is renewed
 while the block runs. If the holder cannot renew it in time, its block is cancelled shortly before
@@ -34,7 +35,7 @@ from functools import partial
 from itertools import takewhile
 from logging import WARNING
 from math import inf
-from typing import Any, Final, Self, TypeAlias, overload
+from typing import Any, Final, Self, TypeAlias, TypeVar, overload
 
 import trio
 from attrs import define, field
@@ -53,11 +54,14 @@ from quorum import (
 )
 from quorum._log import log_event
 from quorum._objects.topics import note_change, note_read, tracked
+from quorum.errors import LockHeld
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
 from quorumkit._tasks.leased import Leased, LeaseHolder
 from quorumkit._tasks.nursery import background_tasks
+
+T = TypeVar("T")
 
 LEASE: Final = 15.0
 """Seconds until the lock of a crashed holder expires."""
@@ -92,7 +96,7 @@ PAUSE_SECONDS_MIN: Final = 0.25
 
 
 class LeaseLost(QuorumError):
-    """The lease was not renewed in time. The block was cancelled, and others may hold the lock."""
+    """The lease expired or the lock was broken during the block, so others may hold the lock."""
 
 
 class Token(int, Leased):
@@ -332,6 +336,9 @@ class _LockReference:
         self._ticket = 0
         """This caller's place in the queue; 0 if it has none."""
 
+    def __str__(self) -> str:
+        return f"the lock {self._names[0]!r}" if self._names else "the lock"
+
     def lease_holder(self, token: int, asked: float) -> LeaseHolder:
         """Return the holder of a lease that was requested at `asked`."""
         lease, retry_on = self.lease, (Indeterminate, Unavailable)
@@ -363,6 +370,16 @@ class _LockReference:
             else:
                 return token, left
 
+    async def try_acquire(self) -> tuple[int, float]:
+        """Like `acquire`, but take no place in the queue, and fail in an outage."""
+
+        async def attempt(lock: Any) -> tuple[int, float, int]:
+            token, left = await lock.do(self._kind.acquire, *self._names, self._holder, self.lease)
+            return token, left, 0
+
+        token, left, _ = await self._lock.do_or_undo(attempt, self._give_back)
+        return token, left
+
     async def wait_for_turn(self, seconds: float) -> None:
         """Wait for this caller's turn, at most `seconds`, or until its place must be renewed."""
         seconds = min(seconds, self.lease / 3, PLACE_SECONDS_MAX / 3)
@@ -375,11 +392,11 @@ class _LockReference:
     async def stop_waiting(self) -> None:
         """Give up this caller's place in the queue, if it has one."""
         if self._ticket:
-            await self._do_eventually(self._kind.stop_waiting, self._ticket)
+            await do_eventually(self._lock, self._kind.stop_waiting, *self._names, self._ticket)
 
-    async def release(self, token: int) -> None:
-        """Release the lock."""
-        await self._do_eventually(self._kind.release, token)
+    async def release(self, token: int) -> bool | None:
+        """Release the lock. Return whether the token still held it, or None in an outage."""
+        return await do_eventually(self._lock, self._kind.release, *self._names, token)
 
     async def release_after_block(self, token: Token) -> None:
         """Release the lock in the background, when its block in asyncio or a thread has exited."""
@@ -391,22 +408,6 @@ class _LockReference:
 
         with trio.move_on_after(EXPIRY_MARGIN, shield=True), _ignoring_failure():
             await self._lock.do_or_undo(release, _leave_as_it_is)
-
-    async def _do_eventually(self, command: Callable[..., object], number: int) -> None:
-        """Send a command even if cancelled. In an outage, that continues in the background."""
-
-        async def send(lock: Any) -> None:
-            await lock.do(command, *self._names, number)
-
-        with _ignoring_failure():
-            with (
-                trio.move_on_after(RELEASE_SECONDS, shield=True),
-                suppress(Indeterminate, Unavailable),
-            ):
-                await send(self._lock)  # `do_or_undo` would queue it behind all waiters
-                return
-            with trio.move_on_after(RETRY_SECONDS, shield=True):
-                await self._lock.do_or_undo(send, _leave_as_it_is)
 
     async def _try(self, lock: Any) -> tuple[int, float, int]:
         """Make one attempt; see `Lock.acquire_in_turn` for the result."""
@@ -422,6 +423,23 @@ class _LockReference:
             await lock.do(self._kind.stop_waiting, *self._names, ticket)
 
 
+async def do_eventually(
+    target: Replica[Any] | Client, command: Callable[..., T], *arguments: object
+) -> T | None:
+    """Send a command even if cancelled. In an outage, return None and retry in the background."""
+
+    async def send(through: Replica[Any] | Client) -> T:
+        return await through.do(command, *arguments)
+
+    with _ignoring_failure():
+        with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(Indeterminate, Unavailable):
+            return await send(target)  # `do_or_undo` would queue it behind all waiters
+        # The first attempt may have been applied, so the result of this one means nothing.
+        with trio.move_on_after(RETRY_SECONDS, shield=True):
+            await target.do_or_undo(send, _leave_as_it_is)
+    return None
+
+
 @contextmanager
 def _ignoring_failure() -> Iterator[None]:
     """Ignore that something could not be given back, because it expires anyway."""
@@ -433,19 +451,31 @@ def _ignoring_failure() -> Iterator[None]:
         pass
 
 
-async def _leave_as_it_is(_lock: object, _result: None) -> None:
+async def _leave_as_it_is(_lock: object, _result: object) -> None:
     """Do nothing: a release is not undone."""
 
 
 @overload
 def hold(
-    lock: TrioLock | AsyncioLock, *, name: str | None = None, holder: str = "", lease: float = LEASE
+    lock: TrioLock | AsyncioLock,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+    wait: bool = True,
 ) -> AbstractAsyncContextManager[Token]: ...
 @overload
 def hold(
-    lock: ThreadLock, *, name: str | None = None, holder: str = "", lease: float = LEASE
+    lock: ThreadLock,
+    *,
+    name: str | None = None,
+    holder: str = "",
+    lease: float = LEASE,
+    wait: bool = True,
 ) -> AbstractContextManager[Token]: ...
-def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE) -> Any:
+def hold(
+    lock: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE, wait: bool = True
+) -> Any:
     """Acquire the lock, run the block with the fencing token, and release the lock.
 
     Callers acquire the lock in request order. A caller that is cancelled while waiting acquires
@@ -461,9 +491,14 @@ def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float =
         holder: the holder's name, for display; by default the server's name, or "client".
         lease: seconds until the lock expires if the holder crashes. It must be much longer than an
             election, or a leader change loses the lock.
+        wait: if false, ask the cluster once, and never join the queue.
 
     Raises:
-        LeaseLost: the lease could not be renewed in time. The block was cancelled.
+        LockHeld: with `wait=False`, another caller holds the lock or is next in its queue.
+        Unavailable, Indeterminate: with `wait=False`, the request timed out. If it still acquires
+            the lock, the lock is released again.
+        LeaseLost: the lease could not be renewed in time, or another caller broke the lock with
+            `Lock.release`. The block was cancelled if it was still running.
             Also raised before the block if the lease is too short for the cluster's round trips.
         ClusterRecovered: the client detected that its cluster was recovered. The block was
             cancelled if it was still running.
@@ -473,8 +508,8 @@ def hold(lock: Any, *, name: str | None = None, holder: str = "", lease: float =
     """
     check_lease(lease)
     if isinstance(lock, Facade):
-        return lock.callers.enter(_hold(lock.inner, name, holder, lease))
-    return _hold(lock, name, holder, lease)
+        return lock.callers.enter(_hold(lock.inner, name, holder, lease, wait=wait))
+    return _hold(lock, name, holder, lease, wait=wait)
 
 
 def check_lease(lease: float) -> None:
@@ -485,12 +520,12 @@ def check_lease(lease: float) -> None:
 
 @asynccontextmanager
 async def _hold(
-    lock: TrioLock, name: str | None, holder: str, lease: float
+    lock: TrioLock, name: str | None, holder: str, lease: float, *, wait: bool
 ) -> AsyncIterator[Token]:
     holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
     one = _LockReference(lock, name, holder, lease)
     try:
-        number, lease_holder = await _acquire(one)
+        number, lease_holder = await (_acquire(one) if wait else _try_acquire(one))
     finally:
         await one.stop_waiting()
     async with _holding(one, number, lease_holder) as token:
@@ -514,11 +549,11 @@ async def _holding(one: _LockReference, number: int, holder: LeaseHolder) -> Asy
     """Renew a lease during the block, and release the lock after it."""
     token = Token(number)
     token._holder = holder  # noqa: SLF001 - of this module
-    until_the_end = trio.CancelScope(shield=True)
+    until_the_end, was_held = trio.CancelScope(shield=True), None
     try:
         async with background_tasks() as nursery:
             with holder.guard(token):
-                nursery.start_soon(_keep, holder, until_the_end)
+                nursery.start_soon(keep_renewing, holder, until_the_end)
                 try:
                     yield token
                 finally:
@@ -529,7 +564,12 @@ async def _holding(one: _LockReference, number: int, holder: LeaseHolder) -> Asy
         if token.is_used_elsewhere:
             await one.release_after_block(token)
         else:
-            await one.release(number)
+            was_held = await one.release(number)
+    if was_held is False:
+        raise LeaseLost(
+            f"{one} with token {number} was released or taken before its block exited. Another "
+            f"holder may have run at the same time: check the block's work"
+        )
 
 
 async def _acquire(lock: _LockReference) -> tuple[int, LeaseHolder]:
@@ -544,6 +584,24 @@ async def _acquire(lock: _LockReference) -> tuple[int, LeaseHolder]:
             await trio.sleep(left + EXPIRY_MARGIN)
         elif holder := await _refresh(lock, token, asked):
             return token, holder
+
+
+async def _try_acquire(lock: _LockReference) -> tuple[int, LeaseHolder]:
+    """Like `_acquire`, but raise `LockHeld` instead of waiting."""
+    asked = trio.current_time()
+    token, left = await lock.try_acquire()
+    if not token:
+        raise LockHeld(f"another caller holds {lock}, or is next in its queue: try again later")
+    if left:
+        await lock.release(token)
+        raise LockHeld(
+            f"a holder from before the cluster's recovery may still use {lock}: try again in "
+            f"{left:.1f} s"
+        )
+    with trio.move_on_after(lock.lease):
+        if holder := await _refresh(lock, token, asked):
+            return token, holder
+    raise LeaseLost(f"the lease of {lock} expired before its block could run: try again")
 
 
 async def _refresh(lock: _LockReference, token: int, asked: float) -> LeaseHolder | None:
@@ -565,7 +623,7 @@ async def _refresh(lock: _LockReference, token: int, asked: float) -> LeaseHolde
     )
 
 
-async def _keep(holder: LeaseHolder, until_the_end: trio.CancelScope) -> None:
+async def keep_renewing(holder: LeaseHolder, until_the_end: trio.CancelScope) -> None:
     """Renew the lease long before it ends, and move the deadline of the block with it.
 
     A block that is cancelled from outside may still clean up, or wait for a thread. Its token ends,

@@ -33,7 +33,7 @@ from quorumkit._net.listeners import peer_host
 from quorumkit._system import allow_open_files
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._tasks.outage import Outage
-from quorumkit._tls.certificates import begins_with_tls, certificate_names
+from quorumkit._tls.certificates import begins_with_tls, certificate_names, signal_refusal
 
 CLIENTS_MAX = 2048
 """Connections of clients to one server, after their handshakes; more are closed."""
@@ -183,4 +183,5 @@ async def _refuse_tls(raw: trio.abc.Stream) -> None:
     """Raise `ProtocolError` if a client begins a TLS handshake."""
     if isinstance(raw, trio.SocketStream) and await begins_with_tls(raw):
         await raw.receive_some()  # closing with unread data would reset the connection
+        await signal_refusal(raw)
         raise ProtocolError(NO_TLS_HERE)

@@ -35,7 +35,7 @@ from quorum.net._framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
 from quorumkit._net.listeners import peer_host
 from quorumkit._net.streams import Bytes, TlsStream, encrypt_for, raw_stream, receive_next, send_now
-from quorumkit._tls.certificates import SECRET_HINT, TLS_HANDSHAKE
+from quorumkit._tls.certificates import NO_REPLY, SECRET_HINT, TLS_HANDSHAKE, signal_refusal
 
 NO_TLS_HERE = "the caller uses TLS, this server does not: give it the secret, or certificates"
 
@@ -215,6 +215,8 @@ async def greet(
     bodies: list[bytes] = []
     while not bodies:  # read only the Hello, because messages may follow immediately
         if not (data := await _receive_some(stream, reader.missing)):
+            if isinstance(stream, trio.SocketStream) and not reader.buffered:
+                raise ProtocolError(NO_REPLY)
             raise ProtocolError(f"{_CUT}; if this lasts, {SECRET_HINT}")
         bodies = reader.feed(data)
     on_hello(_decode_with_any_id(bodies[0], ours))
@@ -236,6 +238,7 @@ async def welcome(
         tune(stream)
         start = await read_magic(stream, HELLO_BYTES_MAX) or await _receive_some(stream)
         if start.startswith(TLS_HANDSHAKE):
+            await signal_refusal(stream)
             raise ProtocolError(NO_TLS_HERE)
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies = reader.feed(start) or await read_bodies(stream, reader)

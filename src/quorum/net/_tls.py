@@ -37,6 +37,7 @@ from quorumkit._tls.certificates import (
     Contexts,
     certificate_names,
     secret_contexts,
+    signal_refusal,
     start_tls,
     uses_secret,
 )
@@ -91,6 +92,7 @@ class BaseTls:
         first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)
         if not TLS_HANDSHAKE.startswith(first):
             await stream.receive_some()  # closing with unread data would reset the connection
+            await signal_refusal(stream)
             raise ProtocolError(
                 "the caller does not use TLS, this server does: give it the secret, or certificates"
             )

@@ -215,7 +215,10 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
     """Return the error for a request that the core refused; `silent` voters do not answer."""
     match refusal.reason:
         case Refusal.NOT_LEADER | Refusal.TRANSFERRING:
-            return NotLeader(refusal.leader, silent)
+            error = NotLeader(refusal.leader, silent)
+            if refusal.detail:
+                error.why_no_leader = refusal.detail
+            return error
         case Refusal.STALLED:
             return DiskStalled(None)
         case Refusal.REMOVED:

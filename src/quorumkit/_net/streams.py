@@ -32,7 +32,7 @@ class Encryption:
     def __init__(self, context: ssl.SSLContext, *, server_side: bool = False) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        self.is_established = False
+        self.is_established = self.has_received = False
         self.decrypt(b"")  # a client makes the first message of the handshake
 
     def encrypt(self, data: Bytes) -> bytes:
@@ -47,6 +47,7 @@ class Encryption:
         parts = []
         with suppress(ssl.SSLWantReadError):
             if not self.is_established:
+                self.has_received |= bool(data)
                 self.ssl_object.do_handshake()
                 self.is_established = True
             while part := self.ssl_object.read(RECORD_BYTES_MAX):

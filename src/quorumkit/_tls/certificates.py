@@ -46,6 +46,10 @@ TLS_HANDSHAKE = b"\x16\x03"
 
 OTHER_SECRET = f"it has another secret: give both ends the same one ({HOW_TO_GIVE})"
 SECRET_HINT = f"check that both ends have the same secret ({HOW_TO_GIVE})"
+NO_REPLY = (
+    "it closed the connection without a reply, as a proxy does while its server is down; if the "
+    "server is running, see its log"
+)
 
 
 class Contexts(Protocol):
@@ -297,6 +301,16 @@ async def begins_with_tls(stream: trio.SocketStream) -> bool:
     return bool(first) and TLS_HANDSHAKE.startswith(first)
 
 
+async def signal_refusal(raw: trio.SocketStream) -> None:
+    """Send one byte before hanging up on a caller because only one end uses TLS.
+
+    A proxy whose server is down hangs up without sending anything, so the caller can tell a refusal
+    from an outage. One byte is too short to be parsed as a frame or a TLS record.
+    """
+    with suppress(trio.BrokenResourceError):
+        await raw.send_all(b"\0")
+
+
 async def start_tls(
     raw: trio.SocketStream,
     contexts: Contexts,
@@ -311,6 +325,8 @@ async def start_tls(
         await stream.do_handshake()
     except trio.BrokenResourceError as error:
         cause = error.__cause__
+        if not server_side and not stream.encryption.has_received:
+            raise failure(NO_REPLY) from error
         if uses_secret(stream):
             # The end that finds another secret hangs up, so the other end can only guess.
             is_certain = isinstance(cause, ssl.SSLCertVerificationError)

@@ -88,11 +88,11 @@ def note_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: S
 
 
 def silent_voters(state: State) -> tuple[NodeId, ...]:
-    """Return the voters that do not answer. A follower with a leader reports none."""
+    """Return the voters that do not answer. A server that asks them nothing reports none."""
     timeout = state.config.election_timeout
     if state.is_leader:
         answers = {name: peer.contact for name, peer in state.peers.items()}
-    elif state.leader is None:
+    elif state.leader is None and not state.awaits_search:
         answers = state.answered
         timeout *= SILENT_TIMEOUTS / state.config.priority
     else:

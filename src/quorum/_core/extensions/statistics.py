@@ -125,7 +125,7 @@ def statistics_of(state: State) -> Statistics:
         vote_counts=readiness.vote_counts(state),
         lost=readiness.lost_majority(state),
         awaited_cluster="" if log.last_index else state.known_cluster,
-        searching=state.searching and bool(log.members.voters) and not log.last_index,
+        searching=state.awaits_search,
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,
         compared=state.comparison.agreed,

@@ -85,8 +85,8 @@ class ServerChoice:
     def is_locked_out(self) -> bool:
         """True if the last dial suggests a wrong secret or certificate, and not an outage.
 
-        Settings that have worked need stronger evidence, because a proxy also hangs up in an
-        outage, and an unrelated process may have taken over a server's address.
+        Settings that have worked need stronger evidence, because a server may stop during a
+        handshake, and an unrelated process may have taken over a server's address.
         """
         errors = self._dial_errors
         if self._cluster.id:
