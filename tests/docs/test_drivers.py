@@ -165,3 +165,31 @@ def test_a_command_that_was_replaced_fails_without_an_event_loop():
 
     with pytest.raises(quorum.errors.Superseded):
         outcomes[0].unwrap()
+
+
+MARK = raft.SnapshotMark(index=100, term=3, members=raft.Members(voters=("me", "you", "her")))
+CONTRADICTIONS = {
+    "a snapshot that was never installed": raft.Recovered(3, None, MARK, commands(1, 1, 1)),
+    "a snapshot without its log": raft.Recovered(3, None, MARK),
+    "a gap": raft.Recovered(3, None, MARK, commands(102, 3), 3),
+    "a log of another term": raft.Recovered(3, None, MARK, commands(100, 2, 2), 2),
+    "a wrong base term": raft.Recovered(3, None, MARK, commands(101), 0),
+    "a tail without its base term": raft.Recovered(3, None, MARK, commands(100, 3)),
+    "a forgotten term": raft.Recovered(mark=MARK, entries=commands(101)),
+    "a log that was not truncated": raft.Recovered(5, None, MARK, commands(101, 5, 4)),
+    "a missing column": raft.Recovered(3, None, MARK, raft.Entries(101, (3,))),
+}
+
+
+@pytest.mark.parametrize("mistake", CONTRADICTIONS)
+def test_a_contradictory_start_state_is_refused(mistake):
+    """Such a server could lose committed entries."""
+    with pytest.raises(ValueError, match="contradicts itself"):
+        raft.Raft("me", CONTRADICTIONS[mistake], quorum.Config(), now=0.0, random=Random(1))
+
+
+def test_the_base_term_defaults_to_that_of_the_snapshot():
+    """With 0, this server would vote for a candidate with any log."""
+    recovered = raft.Recovered(3, None, MARK, commands(101))
+    raft.Raft("me", recovered, quorum.Config(), now=0.0, random=Random(1))
+    assert 3 == recovered.base_term

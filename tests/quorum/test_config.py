@@ -6,7 +6,7 @@ import inspect
 import re
 
 import pytest
-from attrs import fields
+from attrs import evolve, fields
 
 from quorum import Config, ConfigError
 from quorum._config import tuned
@@ -39,3 +39,10 @@ def test_an_invalid_setting_is_named(name, value):
     """The error comes before anything is started."""
     with pytest.raises(ConfigError, match=name):
         tuned(Config(), **{name: value})
+
+
+def test_a_long_election_timeout_works_by_itself():
+    """It raises `disk_grace`, even in a copy of other settings."""
+    assert 3 == Config(election_timeout=3).disk_grace
+    assert 20 == evolve(Config.wan(), election_timeout=20).disk_grace
+    assert 9 == Config(election_timeout=3, disk_grace=9).disk_grace

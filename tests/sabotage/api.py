@@ -88,6 +88,12 @@ def api_key_expires_early(patch):
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + ttl / 2)
 
 
+@broken(Procedure("do_nothing", "No key outlives its process"))
+def api_key_expires_late(patch):
+    """A key lasts for twice its time to live."""
+    patch.setattr(leases, "_deadline", lambda ttl, at: at.time + 2 * ttl)
+
+
 @broken(Procedure("roll_back", "No server stops|Nothing new before|Releases work together"))
 def api_new_fields_written(patch):
     """The new release writes its new fields before the upgrade."""

@@ -7,6 +7,7 @@ import trio
 from quorum._calls.undo import Claim
 from quorum._objects.batch_format import join_calls
 from quorum._remote.service import Service
+from quorum.batteries import _keep_alive as keep_alive
 from quorum.batteries import _leases as leases
 from quorum.batteries import _lock as lock
 from quorum.batteries._scheduling import clock_vote, timetable
@@ -56,12 +57,12 @@ def cancelled_wait_keeps_its_item(patch):
 @broken(Named(ELECTION + "test_a_cancelled_job_keeps_the_lock_until_it_has_ended"))
 def lease_ends_with_the_cancellation(patch):
     """A lease is not renewed while its cancelled block is still running."""
-    keep = lock._keep
+    keep = lock.keep_renewing
 
     def unshielded(holder, _until_the_end):
         return keep(holder, trio.CancelScope())
 
-    patch.setattr(lock, "_keep", unshielded)
+    patch.setattr(lock, "keep_renewing", unshielded)
 
 
 @broken(Named(WAITING + "test_a_thread_notices_the_loss_while_the_trio_thread_is_busy"))
@@ -87,6 +88,26 @@ def cancelled_waiter_keeps_its_place(patch):
         pass
 
     patch.setattr(lock._LockReference, "stop_waiting", sabotaged)
+
+
+TRY_LOCK = "tests/quorum/batteries/test_try_lock.py::"
+KEEP_ALIVE = "tests/quorum/batteries/test_keep_alive.py::"
+
+
+@broken(Named(TRY_LOCK + "test_an_attempt_respects_holders_that_a_recovery_has_forgotten"))
+def tried_lock_ignores_a_recovery(patch):
+    """Starts a block while a holder from before the recovery may still run."""
+    patch.setattr(lock, "_recovery_wait", lambda _recovered_at, _at: 0.0)
+
+
+@broken(Named(KEEP_ALIVE + "test_a_block_leaves_the_key_of_its_successor_alone"))
+def kept_key_deleted_by_its_former_owner(patch):
+    """Deletes a key on exit, whatever its version."""
+
+    async def sabotaged(target, command, key, _version):
+        await lock.do_eventually(target, command, key)
+
+    patch.setattr(keep_alive, "do_eventually", sabotaged)
 
 
 JOBS = "tests/quorum/batteries/scheduling/test_jobs.py::"

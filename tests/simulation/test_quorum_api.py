@@ -37,6 +37,9 @@ def test_no_guarantee_is_broken():
 
     assert counts.keys() >= {
         "lock held",
+        "lock held without waiting",
+        "error: LockHeld",
+        "kept key expired",
         "cancelled: add_order",
         "cancelled: read_orders",
         "old servers return",

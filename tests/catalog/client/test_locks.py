@@ -16,7 +16,7 @@ from catalog._registry.services.checks import Status
 from catalog._registry.services.values import CheckState, Node
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.steps import DeleteKey, DestroySession, PutKey, RegisterCheck, RegisterNode
-from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
+from catalog.errors import Indeterminate, LockHeld, NoLeader, Refused, SessionLost
 from tests.catalog.registry.steps import health, write
 from tests.catalog.stores import Store
 
@@ -415,3 +415,30 @@ async def test_a_lock_may_depend_on_checks(catalog, autojump_clock):
         async with catalog.lock("k", service_checks=["alive"], ttl=9.0):
             catalog.apply(RegisterCheck("n", evolve(check, status=Status.CRITICAL)))
             await trio.sleep_forever()
+
+
+async def test_a_lock_can_be_tried(catalog, autojump_clock):
+    """A refused attempt leaves no session behind."""
+    async with catalog.lock("k", wait=False) as held:
+        for owner in (catalog, held.session):
+            with pytest.raises(LockHeld, match="another holder"), trio.fail_after(1):
+                async with owner.lock("k", wait=False):
+                    pytest.fail("two holders")
+        assert [catalog.holder("k")] == [session.id for session in catalog.living()]
+
+
+async def test_a_block_learns_at_its_exit_that_its_lock_was_broken(catalog, autojump_clock):
+    """It exits before its watch can tell it. The lock delay then refuses an attempt."""
+    with pytest.raises(SessionLost, match="taken away"):
+        async with catalog.lock("k") as held:
+            catalog.apply(DestroySession(held.session.id))
+    with pytest.raises(LockHeld, match="lock delay"):
+        async with catalog.lock("k", wait=False):
+            pytest.fail("the former holder may still run")
+
+
+async def test_a_repeated_release_is_not_taken_for_a_broken_lock(catalog, autojump_clock):
+    """The first one was applied, but its response was lost."""
+    async with catalog.lock("k") as held:
+        catalog.lose_answers = 1
+    assert not held.lost

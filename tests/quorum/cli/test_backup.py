@@ -13,7 +13,18 @@ from attrs import define, field
 import quorum
 from quorum import backup
 from quorum._cli.app import main
-from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
+from quorum.batteries import (
+    Changes,
+    ChangesLost,
+    Dict,
+    LeaseLost,
+    Leases,
+    Lock,
+    Locks,
+    Value,
+    hold,
+    keep_alive,
+)
 from quorum.lowlevel import Members, MemoryStorage
 from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
@@ -272,6 +283,28 @@ async def test_the_release_of_a_lock_does_not_hide_a_restore_from_its_client(tmp
             may_end.set()
             while nursery.child_tasks:  # noqa: ASYNC110
                 await trio.sleep(0.01)
+
+
+async def test_a_kept_key_returns_after_a_restore_and_does_not_hide_it(tmp_path):
+    """Its renewal is the first call that reaches the new cluster."""
+    (port,), file = free_ports(1), tmp_path / "backup"
+
+    async def work(client, task_status):
+        async with keep_alive(client, "key", "", ttl=1):
+            task_status.started()
+            await trio.sleep_forever()
+
+    async with quorum.connect([f"127.0.0.1:{port}"]) as client, trio.open_nursery() as nursery:
+        async with serve(MemoryStorage(members=ALONE), port, Leases):
+            await client.backup(file)
+            await nursery.start(work, client)
+        async with serve(await restored(file), port, Leases) as leases:
+            async for found in leases.watch(Leases.get, "key"):
+                if found:
+                    break
+            with pytest.raises(quorum.ClusterRecovered):
+                await client.read(Leases.items)
+            nursery.cancel_scope.cancel()
 
 
 async def test_an_abandoned_call_does_not_hide_a_restore_from_its_client(tmp_path):

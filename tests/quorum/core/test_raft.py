@@ -24,7 +24,7 @@ ALONE = SnapshotMark(members=Members(voters=("a",)))
 
 def alone(entries: Entries | None = None) -> Raft:
     """A cluster of one."""
-    recovered = Recovered(0, None, ALONE, entries or Entries(1))
+    recovered = Recovered(entries.terms[-1] if entries else 0, None, ALONE, entries or Entries(1))
     return Raft("a", recovered, Config(), now=0.0, random=random.Random(1))
 
 

@@ -16,7 +16,7 @@ from attrs import asdict, define, field, frozen
 
 from quorumkit._errors import first_error
 from quorumkit._simulation.scheduling import seeded, without_threads
-from tests.simulation.api import procedures
+from tests.simulation.api import presence, procedures
 from tests.simulation.api.application import NEW, OLD, Release
 from tests.simulation.api.checks import require
 from tests.simulation.api.faults import cause_faults
@@ -187,6 +187,8 @@ def _start_clients(world: World, extra: str, second_release: Release) -> None:
         async with world.connect(name) as client, trio.open_nursery() as nursery:
             if extra == "leases" and name == "c1":
                 nursery.start_soon(watch_keys, world, client)
+            if extra == "leases" and name == presence.OWNER:
+                nursery.start_soon(presence.stay_present, client)
             caller = Caller(world, name, client, release)
             await caller.run(_actions(extra, is_client=True), world.pause)
             await trio.sleep_forever()
@@ -225,6 +227,7 @@ async def _check_end(world: World, extra: str) -> None:
         await _eventually(world, lambda: world.items.check(_state(world)["queue"]["items"]))
     if extra == "leases":
         await _eventually(world, world.keys.check_watcher)
+        await presence.check_presence(world)
     await _eventually(world, lambda: _check_replicas(world))
 
 

@@ -11,7 +11,17 @@ import trio
 from attrs import frozen
 
 from quorum import Client, ClusterRecovered, Indeterminate, Stopped, Unavailable
-from quorum.batteries import Changes, ChangesLost, LeaseLost, Leases, Queue, hold, wait_item
+from quorum.batteries import (
+    Changes,
+    ChangesLost,
+    LeaseLost,
+    Leases,
+    LockHeld,
+    Queue,
+    hold,
+    keep_alive,
+    wait_item,
+)
 from quorum.errors import MachineFailed, StorageError
 from tests.simulation.api.application import NEW, Release
 from tests.simulation.api.checks import require
@@ -23,7 +33,7 @@ from tests.simulation.api.world import World
 FAILURES = (Stopped, StorageError, MachineFailed)
 """The errors of calls in the process of a server that fails. `Host` checks that it had a reason."""
 
-EXPECTED = (Unavailable, Indeterminate, ClusterRecovered, LeaseLost, *FAILURES)
+EXPECTED = (Unavailable, Indeterminate, ClusterRecovered, LeaseLost, LockHeld, *FAILURES)
 """The errors that callers must expect under faults."""
 
 STAMP_SECONDS = 0.001
@@ -137,18 +147,36 @@ async def read_last_order(caller: Caller) -> None:
             require(is_outdated, "Releases work together", f"{caller.name}: {error!r}")
 
 
-async def hold_lock(caller: Caller) -> None:
+async def hold_lock(caller: Caller, *, wait: bool = True) -> None:
     """Wait some time for the lock, and keep it for up to three leases, often while cut off."""
     world, random = caller.world, caller.world.random
     lock, lease = caller.shop.part(lambda shop: shop.lock), world.lease
     with trio.move_on_after(random.choice((0.02, 0.1, 8.0, 8.0))) as waiting:
-        async with hold(lock, holder=caller.name, lease=lease) as token:
+        async with hold(lock, holder=caller.name, lease=lease, wait=wait) as token:
             waiting.relative_deadline = random.uniform(0, 3 * lease)
             with world.holders.holding(caller.name, token):
-                world.note("lock held", token)
+                world.note("lock held" if wait else "lock held without waiting", token)
                 if world.has_faults and random.random() < 0.3:
                     world.nursery.start_soon(isolate_holder, world, caller.name)
                 await trio.sleep_forever()
+
+
+async def try_lock(caller: Caller) -> None:
+    """Like `hold_lock`, but only if the lock is free."""
+    await hold_lock(caller, wait=False)
+
+
+async def keep_key(caller: Caller) -> None:
+    """Keep a key alive for a while. The block may be cancelled, or its process killed."""
+    world, leases = caller.world, caller.shop.part(lambda shop: shop.leases)
+    key, ttl = f"kept {next(world.numbers)}", world.random.uniform(1.0, 4.0)
+    began, cluster = trio.current_time(), world.cluster
+    with trio.move_on_after(world.random.choice((0.02, 0.1, 8.0, 8.0))):
+        async with keep_alive(leases, key, 0, ttl=ttl):
+            await trio.sleep(world.random.uniform(0, ttl))
+            if await leases.read(Leases.get, key) is None and cluster == world.cluster:
+                lasted = trio.current_time() - began + STAMP_SECONDS
+                require(lasted >= ttl, "No lease ends early", f"{key} lasted {lasted} of {ttl} s")
 
 
 async def put_key(caller: Caller) -> None:
@@ -204,8 +232,8 @@ ORDERS: tuple[Action, ...] = (add_order, call_together, read_orders)
 
 EXTRAS: dict[str, tuple[Action, ...]] = {
     "results": (read_last_order,),
-    "lock": (hold_lock, hold_lock, hold_lock),
-    "leases": (put_key, put_key),
+    "lock": (hold_lock, hold_lock, hold_lock, try_lock),
+    "leases": (put_key, put_key, keep_key),
     "queue": (put_item, put_item, take_item, take_item, take_item),
 }
 """Each run adds one of these groups, so that its few calls meet each other."""
