@@ -29,6 +29,7 @@ from quorum.batteries._lock import (
     LEASE,
     AsyncioLock,
     LeaseLost,
+    LostBeforeRelease,
     ThreadLock,
     Token,
     TrioLock,
@@ -82,8 +83,9 @@ def lead(
     if not is_blocking(lock):
         return (_lead_in_task if isinstance(lock, Facade) else _lead)(turn, job, name)
     while True:
-        with _logging_errors(), turn() as token, _logging_leadership(name, token):
-            call_plain_job(job, token)
+        with _logging_errors():
+            with _finishing(), turn() as token, _logging_leadership(name, token):
+                call_plain_job(job, token)
             return None
         time.sleep(EXPIRY_MARGIN)
 
@@ -144,10 +146,11 @@ def leading(
 async def _lead(turn: Turn, job: AsyncJob, name: str | None) -> None:
     while True:
         with _logging_errors():
-            async with turn() as token:
-                with _logging_leadership(name, token):
-                    await job(token)
-                return
+            with _finishing():
+                async with turn() as token:
+                    with _logging_leadership(name, token):
+                        await job(token)
+            return
         await _sleep(EXPIRY_MARGIN)
 
 
@@ -178,6 +181,17 @@ def _logging_leadership(name: str | None, token: Token) -> Iterator[None]:
     finally:
         text = "this process no longer leads: it held %(lock)s with the token %(token)s"
         log_event(INFO, "leading_ended", text, lock=lock, token=int(token))
+
+
+@contextmanager
+def _finishing() -> Iterator[None]:
+    """Do not repeat a job that has returned: it may have released the lock itself."""
+    try:
+        yield
+    except LostBeforeRelease as lost:
+        log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
+        if lost.__cause__ is not None:  # the job has raised, under asyncio or in a thread
+            raise lost.__cause__ from None
 
 
 @contextmanager

@@ -99,6 +99,10 @@ class LeaseLost(QuorumError):
     """The lease expired or the lock was broken during the block, so others may hold the lock."""
 
 
+class LostBeforeRelease(LeaseLost):
+    """The block ran to its end, and only the release revealed that its lock was gone."""
+
+
 class Token(int, Leased):
     """The fencing token of a lock acquired by `hold`. It behaves like any other integer."""
 
@@ -566,7 +570,7 @@ async def _holding(one: _LockReference, number: int, holder: LeaseHolder) -> Asy
         else:
             was_held = await one.release(number)
     if was_held is False:
-        raise LeaseLost(
+        raise LostBeforeRelease(
             f"{one} with token {number} was released or taken before its block exited. Another "
             f"holder may have run at the same time: check the block's work"
         )

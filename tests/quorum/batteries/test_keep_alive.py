@@ -3,6 +3,7 @@
 import asyncio
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -68,7 +69,7 @@ async def test_the_work_queue_of_the_guide_survives_a_restart_of_everything(auto
     """The worker dies with the servers, so nobody sees it fail."""
     page = (Path(__file__).parents[3] / "docs/raft/batteries.md").read_text()
     (code,) = re.findall(r"(?s)<!-- example: work -->\n```python\n(.*?)\nwith serve", page)
-    names = {"__name__": __name__}
+    names: dict[str, Any] = {"__name__": __name__}
     exec(code, names)
     work, parts = names["Work"], alone()
     async with open_replica("ann", work(), **parts) as app:
@@ -103,7 +104,7 @@ def test_keys_are_kept_from_threads_and_asyncio_on_replicas_and_clients(tmp_path
             return await client.read(Leases.items)
 
     with blocking.serve(Leases[Worker](), directory=tmp_path, listen="127.0.0.1:0") as leases:
-        address = leases.inner.server._loop.links.address
+        address = leases.inner.server._loop.links.address  # type: ignore[attr-defined]
         for key in "abc":
             leases.do(Leases.put, key, Worker(0))
         with (
