@@ -181,7 +181,8 @@ async def test_a_plain_text_connection_is_closed(agents, issue, magic):
         await stream.send_all(magic + bytes(64))
         with trio.fail_after(10):
             with suppress(trio.BrokenResourceError):  # closed with what we sent still unread
-                assert b"" == await stream.receive_some()
+                received = b"".join([data async for data in stream])
+                assert received in (b"", b"\0")  # see `signal_refusal`
 
 
 def test_mismatched_tls_files_are_named(issue, tmp_path):
