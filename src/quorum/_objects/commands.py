@@ -51,6 +51,7 @@ from quorum._values.object_graph import (
     difference,
     has_more_values,
     is_deeper,
+    tables_as_dicts,
 )
 from quorum._values.records import filled
 from quorum._values.schema import Schema
@@ -445,7 +446,8 @@ class CommandMethod:
         if type(result) not in SCALARS and has_more_values(result, _ROW_VALUES_MAX):
             with suppress(Exception):  # a row may still work, or else its error names the place
                 return _IN_COLUMNS + dumps([self._result_shape, self._result_columns.pack(result)])
-        return self.encode_answer(result)
+        with tables_as_dicts():  # a query may return a table as a `Mapping`
+            return self.encode_answer(result)
 
     def needs_former_names(self, request_schema: bytes | None) -> bool:
         """Return whether the client that sent this schema may not know that a field was renamed."""
@@ -453,7 +455,8 @@ class CommandMethod:
 
     def encode_with_former_names(self, result: Any) -> bytes:
         """Like `encode_answer`, for a client that `needs_former_names`."""
-        return self.with_former_names(self.encode_answer(result))
+        with tables_as_dicts():
+            return self.with_former_names(self.encode_answer(result))
 
     def with_former_names(self, answer: bytes) -> bytes:
         """Repeat each renamed field of an encoded result under its former names."""

@@ -50,6 +50,8 @@ _BYTES_PER_VALUE: Final = 1024
 
 _IS_KEPT_ENUM: Final[ContextVar[Callable[[type], bool] | None]] = ContextVar("enums", default=None)
 
+_ARE_TABLES_DICTS: Final = ContextVar("are_tables_dicts", default=False)
+
 
 @contextmanager
 def keeping_enums(is_kept: Callable[[type], bool]) -> Iterator[None]:
@@ -59,6 +61,16 @@ def keeping_enums(is_kept: Callable[[type], bool]) -> Iterator[None]:
         yield
     finally:
         _IS_KEPT_ENUM.reset(token)
+
+
+@contextmanager
+def tables_as_dicts() -> Iterator[None]:
+    """Within the block, a table does not differ from a dict with the same rows."""
+    token = _ARE_TABLES_DICTS.set(True)
+    try:
+        yield
+    finally:
+        _ARE_TABLES_DICTS.reset(token)
 
 
 @per_type
@@ -204,6 +216,8 @@ def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
     if copy is _LOST:
         return "", "would be lost: declare it as a field of its class"
     if kind is not copy.__class__ and not _stands_for(value, copy):
+        if _ARE_TABLES_DICTS.get() and isinstance(value, Mapping) and field_names(kind):
+            return difference(dict(value.items()), copy, depth_max)
         return "", f"{_changed(value, copy)} ({type(copy).__name__}, not {kind.__name__})"
     parts = _pairs(value, copy)
     if not _behave_alike(value, copy, depth_max) or (parts is None and not _equal(value, copy)):

@@ -30,6 +30,7 @@ from quorum._objects.topics import EVERYTHING, noting_reads
 from quorum.batteries import Table
 from quorum.lowlevel import Replicated
 from quorum.testing import open_cluster
+from quorumkit._behaviours import run_at_library_version
 from tests.quorum.calls.test_releases import NAMES, Cluster
 from tests.quorum.calls.test_slow_calls import parts
 from tests.quorum.calls.test_watches import Watchers, runs  # noqa: F401 - a fixture
@@ -507,3 +508,37 @@ def test_distinct_sorts_enums_and_optional_parts(values):
 def test_a_table_is_shown_like_a_dict():
     """This is `quorum show SERVERS orders.3.customer`."""
     assert "eva" == select(Shop(Table({3: Order("eva")})), "orders.3.customer")
+
+
+@define
+class Stock:
+    counts: Table[str, int] = field(factory=lambda: Table({"b": 2, "a": 1}))
+
+    def whole(self) -> Mapping[str, int]:
+        return self.counts
+
+    def nested(self) -> list[Mapping[str, int]]:
+        return [self.counts]
+
+
+async def test_a_query_returns_a_table_as_a_mapping_and_a_replica_gets_a_selection():
+    """The table is encoded, and the selection is copied."""
+    address, options = parts()
+    async with (
+        quorum.lowlevel.open_replica("a", Stock(), **options) as replica,
+        quorum.connect(address, Stock) as client,
+    ):
+        assert [("a", 1), ("b", 2)] == list((await client.read(Stock.whole)).items())
+        assert [{"a": 1, "b": 2}] == await client.read(Stock.nested)
+        selection = await replica.read(lambda stock: stock.counts.select("real", start=2))
+        assert {"b": 2} == selection.page()
+
+
+def test_distinct_sorts_records_once_all_servers_do():
+    """A command may call it, so it must fail as in 0.7 until then."""
+    place = make_class("Place", {"row": field(type=int)}, frozen=True, order=False)
+    seat = make_class("Seat", {"place": field(type=place)}, frozen=True)
+    seats = Table({key: seat(place(row)) for key, row in enumerate((2, 1, 2))})
+    assert [place(1), place(2)] == seats.distinct("place")
+    with pytest.raises(TypeError):
+        run_at_library_version(2, seats.distinct, "place")
