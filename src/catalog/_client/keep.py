@@ -19,6 +19,7 @@ from uuid import uuid4
 import trio
 from attrs import evolve
 
+import quorum
 from catalog._client.renewal import PAUSE_SECONDS, PAUSED, RELEASE_SECONDS, holder_for, release_soon
 from catalog._log import log_event
 from catalog._registry.kept import NOT_HELD, Holder, Holders, RowHeld
@@ -33,7 +34,7 @@ from catalog.errors import (
 )
 from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.leased import Leased
-from quorumkit._tasks.nursery import background_task
+from quorumkit._tasks.nursery import background_task, background_tasks
 from quorumkit._tasks.outage import Outage
 
 Row = TypeVar("Row")
@@ -146,13 +147,27 @@ class KeptRow(Generic[Row]):
         """Renew the row, and write it again whenever the servers have lost it."""
         try:
             while True:
-                await self._renewal.run()
+                async with background_tasks() as nursery:
+                    if self._holder.exclusive:
+                        nursery.start_soon(self._watch_hold)
+                    await self._renewal.run()
                 self._lose(REMOVED)
                 if self._holder.exclusive:
                     return
                 await self._take_again(random)
         finally:
             self._lose(ENDED)
+
+    async def _watch_hold(self) -> None:
+        """Learn as soon as a standby does that a restore or a command has removed the hold."""
+        while True:
+            with suppress(CatalogError):
+                await self._wait_for_end_of(quorum.caller_of(self._holder.id))
+                # The watch may be on a server that has not applied the acquisition yet.
+                if await self._servers().read(Holders.find, self._holder.id) is None:
+                    self._lose(REMOVED)
+                    return
+            await trio.sleep(PAUSE_SECONDS[1])
 
     async def _take_again(self, random: Random) -> None:
         outage = Outage()
@@ -202,10 +217,10 @@ class KeptRow(Generic[Row]):
         self._start_lease(hold.ttl, sent)
         return True
 
-    async def _wait_for_end_of(self, rival: str) -> None:
+    async def _wait_for_end_of(self, fingerprint: str) -> None:
         """Wait without writing, so that the log does not fill."""
         with suppress(Unavailable):
-            async for exists in self._servers().watch(Holders.exists, rival):
+            async for exists in self._servers().watch(Holders.exists, fingerprint):
                 if not exists:
                     return
 

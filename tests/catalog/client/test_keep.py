@@ -388,3 +388,17 @@ async def test_only_the_secret_of_a_hold_gets_a_renewal_into_the_log(autojump_cl
             await root.do(Admin.remove, "w1")
             await trio.sleep(TTL)
             assert await root.read(Gpus.listed)  # it has written the row again
+
+
+async def test_a_lagging_server_does_not_cost_an_exclusive_holder_its_row(
+    autojump_clock, cluster, monkeypatch
+):
+    """Its watch may begin with a state from before the acquisition."""
+
+    async def at_once(*_):
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(catalog.KeptRow, "_wait_for_end_of", at_once)
+    async with cluster.nodes["c1"].keep(Gpus.offer, LLAMA, exclusive=True) as kept:
+        await trio.sleep(TTL)
+        assert not kept.lost

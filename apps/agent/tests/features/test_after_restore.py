@@ -8,9 +8,20 @@ from typing import Any
 
 import pytest
 import trio
+from attrs import Factory, define
 
 from apps.agent.tests.backups import backup_of
-from catalog import Indeterminate, Node, ReadOptions, Service, Status, Unavailable
+from catalog import (
+    Holder,
+    Indeterminate,
+    KeptTable,
+    Node,
+    ReadOptions,
+    RowLost,
+    Service,
+    Status,
+    Unavailable,
+)
 from catalog._registry.keys.part import Keys
 from catalog._registry.services.part import Services
 from catalog.testing import open_cluster
@@ -18,7 +29,8 @@ from catalog_agent.features.history import History
 from catalog_agent.features.queries import Queries
 from catalog_agent.features.restores import ABANDONED_SECONDS, CHUNK_BYTES, Restores
 from catalog_agent.registry import AgentRegistry, equip
-from catalog_agent.snapshots import restore
+from catalog_agent.snapshots import restore, save
+from quorum import command
 
 
 @pytest.fixture
@@ -152,3 +164,31 @@ async def test_a_restore_waits_for_servers_that_load_a_large_snapshot(
             await restore(catalog, backup)
     else:
         assert await restore(catalog, backup) == store.read(Restores.last) > 0
+
+
+@define
+class Billing(AgentRegistry):
+    owners: KeptTable[str] = Factory(KeptTable)
+
+    @command
+    def own(self, name: str, holder: Holder) -> None:
+        self.owners.hold("invoices", name, holder, ttl=20)
+
+
+async def test_an_exclusive_holder_learns_at_once_that_a_restore_has_taken_its_row(autojump_clock):
+    """A standby would take the row long before the next renewal. A later backup keeps the row."""
+    async with open_cluster(Billing, servers=1, clients=0) as cluster, cluster.connect("s1") as app:
+        operator = cluster.nodes["s1"]
+        _, without_row = await save(operator)
+        survived = []
+
+        async def work() -> None:
+            async with app.keep(Billing.own, "active", exclusive=True):
+                for data in ((await save(operator))[1], without_row):
+                    await restore(operator, data)
+                    await trio.sleep(0.2)
+                    survived.append(data)
+
+        with pytest.raises(RowLost):
+            await work()
+        assert 1 == len(survived)
