@@ -231,7 +231,11 @@ POLICY = Policy(
     """,
 )
 ACCESS = catalog.AccessConfig(
-    enabled=True, default_policy="deny", initial_management=ROOT_TOKEN, agent=ROOT_TOKEN
+    gossip_services=("spread",),
+    enabled=True,
+    default_policy="deny",
+    initial_management=ROOT_TOKEN,
+    agent=ROOT_TOKEN,
 )
 GOSSIP_KEY = "A" * 43 + "="
 for_the_shop = catalog.needs(catalog.Need("shop", catalog.WRITE))

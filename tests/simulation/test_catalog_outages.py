@@ -37,6 +37,8 @@ async def _nothing_written(*_: object) -> int:
 def test_a_broken_rule_is_found(monkeypatch, promise, target, name, value) -> None:
     """Each of these was a bug."""
     monkeypatch.setattr(target, name, value)
+    if promise == "NotKnown":  # a lookup has a second defence
+        monkeypatch.setattr(lookups, "may_discover", lambda *_: True)
     assert [promise] == [one.promise for one in outages.run(1, outages=1).violations]
 
 

@@ -78,8 +78,9 @@ class AccessConfig:
     """The data centre that owns the tokens and policies. If empty, this data centre keeps its
     own."""
     gossip_services: tuple[str, ...] = field(default=(), converter=_patterns)
-    """Names of the services that may use gossip replication, such as `web` or `cache-*`; the same
-    on all agents. No server checks their instances: every agent with the gossip key can add one."""
+    """Names of the services that may use gossip replication, such as `web` or `cache-*`. If empty,
+    the servers' list applies. No server checks their instances: every agent with the gossip key can
+    add one."""
     audit_log: Path | None = field(default=None, converter=optional_path)
     """A file in which to log each decision as a line of JSON. By default there is no audit log."""
     audit_log_bytes_max: int = field(default=64 * 1024 * 1024, validator=instance_of(int))

@@ -19,6 +19,7 @@ import trio
 from catalog._callers import Caller, needs
 from catalog._node.gossip_services.results import FINDERS, union
 from catalog._node.gossip_services.view import EVERYTHING, FINGERPRINTS, SERVICES, GossipView, Topic
+from catalog._registry.access.authorizer import may_discover
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Pairs, Services, Tags, readable
@@ -117,7 +118,16 @@ class Lookups:
         arguments = ("name", _checked(name)), ("near", near), _pairs(node_meta)
         topic = "service", name.lower()
         read = Read(Services.lookup, arguments, topic, caller.token, replication, healthy, tag)
-        return await self._read(read, options)
+        reply = await self._read(read, options)
+        if reply.value.instances or may_discover(caller, name):
+            return reply
+        return evolve_unchecked(reply, filtered=True)  # do not wait for an instance to deny it
+
+    @offered(any_datacenter=True)
+    @needs()
+    async def may_discover(self, caller: Caller, name: str) -> bool:
+        """Return whether the caller may read a service on at least one node, present or future."""
+        return may_discover(caller, _checked(name))
 
     @offered(any_datacenter=True)
     @needs()

@@ -88,7 +88,16 @@ class AccessControl:
         now = self.enforcement.value
         # Report-only mode must not disturb an agent that has yet to get its `[acl]` table.
         is_restricted = now.enabled and (self._acl.enabled or not now.report_only)
-        return evolve_unchecked(self._acl, enabled=is_restricted).allows_gossip(service)
+        patterns = self.enforcement.gossip_services
+        acl = evolve_unchecked(self._acl, enabled=is_restricted, gossip_services=patterns)
+        return acl.allows_gossip(service)
+
+    async def may_register(self, service: str, token: str) -> bool:
+        """Return whether a token may register a service; raise `Unavailable` if that is unknown."""
+        try:
+            return (await self.caller(token)).may(Need("service", WRITE, service))
+        except TokenNotFound:
+            return False
 
     async def run(self) -> None:
         """Follow the cluster, save the known tokens, and fetch those that an outage will need."""
@@ -97,8 +106,9 @@ class AccessControl:
             if self._saved is None:
                 return
             nursery.start_soon(self._saved.run)
-            while self._acl.gossip_services:
-                if self.enforcement.value.enabled:
+            await self.enforcement.wait_needed()
+            while True:
+                if self.enforcement.value.enabled and self.enforcement.gossip_services:
                     for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
                         with suppress(CatalogError):
                             await self._known.find(secret)

@@ -11,6 +11,7 @@ import trio
 import rumor
 from catalog._log import log_event
 from catalog._node.gossip_services.records import PREFIX, Published
+from catalog._node.gossip_services.review import MayRegister, TokenReview
 from catalog._node.gossip_services.view import GossipView
 from catalog._node.local.registrations import NODE, LocalState, Registration
 from catalog._registry.services.values import GOSSIP, RAFT, CheckState, Service
@@ -23,6 +24,8 @@ ID_BYTES_MAX: Final = 510
 """With `PREFIX`, this is the longest key of a record."""
 OVERHEAD_BYTES: Final = 64
 """Counted towards the limit for each service, and for each of its checks."""
+FIRST_REVIEW_SECONDS: Final = 0.5
+"""How long saved instances wait for the check of their tokens. Lookups wait for them."""
 
 
 class RecordPublisher:
@@ -33,6 +36,7 @@ class RecordPublisher:
         local: LocalState,
         gossip: rumor.Agent,
         view: GossipView,
+        may_register: MayRegister,
         *,
         bytes_max: int,
         serverless: bool,
@@ -42,6 +46,7 @@ class RecordPublisher:
         self._local = local
         self._gossip = gossip
         self._view = view
+        self._review = TokenReview(local, may_register, self._note_all)
         self._names: dict[str, str] = {}
         """The names of the services that use gossip replication, by ID."""
         self._sizes: dict[str, int] = {}
@@ -52,7 +57,7 @@ class RecordPublisher:
         self._wakeup = trio.Event()
         self._restored = view.restoring = trio.Event()
 
-    def admit(self, service: Service) -> Service:
+    def admit(self, service: Service, token: str) -> Service:
         """Return a service as it is registered; raise `ValueError` if it may not use gossip."""
         if not self.serverless and service.replication != GOSSIP:
             return service
@@ -62,6 +67,7 @@ class RecordPublisher:
                 f"the ID of service {service.name!r} is too large for gossip: use at most "
                 f"{ID_BYTES_MAX} bytes"
             )
+        self._review.permit(service.name, token)  # this call has just been authorized
         return evolve_unchecked(service, replication=GOSSIP)
 
     async def publish(self, key: str) -> int | None:
@@ -83,13 +89,22 @@ class RecordPublisher:
 
     async def run(self) -> None:
         """Publish the results of checks, and other changes without a caller, until cancelled."""
+        with trio.move_on_after(FIRST_REVIEW_SECONDS):
+            await self._review.check(self._review.in_use())
         await self._flush()
         self._view.restoring = None
         self._restored.set()
-        while True:
-            await self._wakeup.wait()
-            self._wakeup = trio.Event()
-            await self._flush()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._review.run)
+            while True:
+                await self._wakeup.wait()
+                self._wakeup = trio.Event()
+                await self._flush()
+
+    def reconsider(self) -> None:
+        """Publish exactly the instances that are allowed after a change of access control."""
+        self._review.restart()
+        self._note_all()
 
     def note(self, key: str) -> None:
         """Note that a registration has changed; `publish` or `run` then writes its record."""
@@ -100,6 +115,10 @@ class RecordPublisher:
             self._wakeup.set()
         if self.serverless:
             self._local.changed.clear()
+
+    def _note_all(self) -> None:
+        for key in tuple(self._names):
+            self.note(key)
 
     def _check_room(self, key: str) -> None:
         """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""
@@ -172,6 +191,9 @@ class RecordPublisher:
             states = _states(known[NODE], chars)
             return Published(None, states).encode() if states else None
         if (service := self._service(key)) is None:
+            return None
+        is_denied = (service.name, known[key].token) in self._review.denied
+        if is_denied or not self._view.is_allowed(service.name):
             return None
         bare = _bare(service, terminating=service.terminating)
         return Published(bare, _states(known[key], chars)).encode()

@@ -61,7 +61,7 @@ class GossipView:
         agents: KnownAgents,
         is_allowed: Callable[[str], bool] | None = None,
     ) -> None:
-        self._is_allowed = is_allowed or config.acl.allows_gossip
+        self.is_allowed = is_allowed or config.acl.allows_gossip
         self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
         """The instances, keyed by lower-case service name."""
         self.indexes: dict[Topic, int] = {}
@@ -94,10 +94,10 @@ class GossipView:
         """Raise `ValueError` unless a service of this name may use gossip replication."""
         if name.lower() == SERVERS:
             raise ValueError(f"the service {name!r} lists the servers: choose another name")
-        if not self._is_allowed(name):
+        if not self.is_allowed(name):
             raise ValueError(
                 f"with access control, service {name!r} may use gossip replication only if "
-                f"acl.gossip_services names it on all agents"
+                f"acl.gossip_services names it"
             )
 
     def nodes(self, only: str | None = None) -> Iterator[NodeView]:

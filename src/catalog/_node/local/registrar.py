@@ -20,6 +20,7 @@ from catalog._callers import READ, WRITE, Caller, Need, needs
 from catalog._cluster.membership import Membership
 from catalog._log import log_event
 from catalog._node.gossip_services.publisher import RecordPublisher
+from catalog._node.gossip_services.review import MayRegister
 from catalog._node.gossip_services.view import GossipView
 from catalog._node.local.anti_entropy import REFUSALS, AntiEntropy
 from catalog._node.local.checks import CheckRunner
@@ -57,6 +58,8 @@ class Registrar:
         view: GossipView,
         read_node: Callable[[str, str, ReadOptions], Awaitable[Reply[NodeView | None]]],
         random: Random,
+        *,
+        may_register: MayRegister,
     ) -> None:
         """`servers` has the agent's token. `read_node` takes a token and the name of a node."""
         config, agents = membership.config, membership.agents
@@ -67,6 +70,7 @@ class Registrar:
             local,
             membership.gossip,
             view,
+            may_register,
             bytes_max=config.gossip_services_bytes_max,
             serverless=config.serverless,
         )
@@ -134,7 +138,7 @@ class Registrar:
         """Register a service; if the catalog rejects it, the previous one stays. See `Claim`."""
         if owner:  # if it has cancelled this call, its deregistration may already have run
             await trio.lowlevel.checkpoint_if_cancelled()
-        local, service = self.local, self._publisher.admit(service)
+        local, service = self.local, self._publisher.admit(service, caller.token)
         claim, key = Claim(service, keep, owner, caller.token), service.id
         before = local.registrations.get(key) or Registration()
         if owner and owner < before.owner and self._owners.may_be_held(before):
@@ -353,6 +357,10 @@ class Registrar:
                 nursery.start_soon(task)
             if not self._config.serverless:
                 await self.anti_entropy.run()
+
+    def reconsider(self) -> None:
+        """Apply a change of access control to the instances with gossip replication."""
+        self._publisher.reconsider()
 
     async def leave(self) -> None:
         """Remove this node's services from the catalog; they stay on the agent's disk."""

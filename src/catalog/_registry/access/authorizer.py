@@ -56,14 +56,14 @@ class CheckedCaller(Caller):
         super().__init__()
         self.bearer, self.accessor = bearer, bearer.accessor
         self.permissions = permissions_of(bearer)
-        self._report_only, self._report = report_only, report
+        self.report_only, self._report = report_only, report
         self._has_hidden = False
         self._is_told = self.accessor != ANONYMOUS.accessor
 
     @property
     def filtered(self) -> bool:
         """Anonymous callers must not learn that there is more."""
-        return self._is_told and self._has_hidden and not self._report_only
+        return self._is_told and self._has_hidden and not self.report_only
 
     def disclose(self) -> None:
         """See `Caller.disclose`."""
@@ -90,7 +90,7 @@ class CheckedCaller(Caller):
         if self.permissions.allows(resource, READ, name):
             return True
         need = Need(resource, READ, name)
-        if self._report_only and self._report is not None and not self._has_hidden:
+        if self.report_only and self._report is not None and not self._has_hidden:
             self._report(self._lacks(need))
         self._has_hidden = True
         return not self._enforces(need)
@@ -112,7 +112,7 @@ class CheckedCaller(Caller):
         return [f"{need}: {self.permissions.explain(need)}" for need in map(self._named, wanted)]
 
     def _enforces(self, need: Need) -> bool:
-        return not self._report_only or (need.resource == "acl" and not need.is_default)
+        return not self.report_only or (need.resource == "acl" and not need.is_default)
 
     def _named(self, need: Need) -> Need:
         is_this_agent = need.resource == "agent" and not (need.name or need.below)
@@ -123,6 +123,14 @@ class CheckedCaller(Caller):
         if self.accessor == ANONYMOUS.accessor:
             return f"anonymous token lacks permission {need}"
         return f"token with AccessorID '{self.accessor}' lacks permission {need}"
+
+
+def may_discover(caller: Caller, service: str) -> bool:
+    """Return whether a caller may read a service on at least one node, present or future."""
+    if not isinstance(caller, CheckedCaller) or caller.report_only:
+        return True
+    permissions = caller.permissions
+    return permissions.allows("service", READ, service) and permissions.reads_any("node")
 
 
 @define

@@ -113,6 +113,13 @@ class Permissions:
             self._reads_all[resource] = self.decide_below(resource, Access.READ, "").allowed
         return self._reads_all[resource]
 
+    def reads_any(self, resource: str) -> bool:
+        """Return true unless every name of a resource is hidden."""
+        grants = chain(self._exact.items(), self._prefixes.items())
+        return self._decided(resource, Access.READ, self._longest(resource, "")).allowed or any(
+            kind == resource and one.rule.access.includes(Access.READ) for (kind, _), one in grants
+        )
+
     def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
         """Decide about one name, or about a resource that has no names."""
         if resource == ANY_WRITE.resource:

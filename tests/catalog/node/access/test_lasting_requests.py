@@ -139,7 +139,7 @@ async def test_a_copy_serves_only_its_own_token(autojump_clock, root):
 
 
 async def test_a_subscription_drops_its_last_visible_instance(autojump_clock, root):
-    """The instances that are left are hidden, so the subscription is denied afterwards."""
+    """The instances that are left are hidden, so the subscription waits for a visible one."""
     rules = ALL | {"node": {"hidden": {"policy": "deny"}}}
     await root.do(Tokens.set_policy, Policy(POLICY.id, POLICY.name, json.dumps(rules)))
     for node in ("hidden", "shown"):
@@ -150,6 +150,6 @@ async def test_a_subscription_drops_its_last_visible_instance(autojump_clock, ro
         await root.do(Services.deregister_node, "shown")
 
         assert (await anext(db)).kind is ChangeKind.REMOVED
-        with pytest.raises(PermissionDenied):
-            await anext(db)
+        await trio.sleep(1)
+        assert db.connected
         assert db.view.instances == ()

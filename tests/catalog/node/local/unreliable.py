@@ -125,4 +125,4 @@ def registrar_for(
     )
     stub: Any = SimpleNamespace(restoring=None)
     servers: Any = catalog
-    return Registrar(membership, lambda: servers, stub, stub, Random(1))
+    return Registrar(membership, lambda: servers, stub, stub, Random(1), may_register=stub)

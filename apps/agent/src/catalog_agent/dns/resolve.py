@@ -18,7 +18,15 @@ import trio
 from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
-from catalog import Catalog, Consistency, Instance, ReadOptions, Status, Unavailable
+from catalog import (
+    Catalog,
+    Consistency,
+    Instance,
+    PermissionDenied,
+    ReadOptions,
+    Status,
+    Unavailable,
+)
 from catalog.operator import MemberHealth, Role, Wan
 from catalog.parts import Lookups, NodeView
 from catalog_agent.dns.names import (
@@ -222,6 +230,8 @@ class Resolver:
             name, healthy=False, consistency=Consistency.STALE, max_age=self._max_age
         )
         instances = answer.instances
+        if not instances and answer.partial:
+            raise PermissionDenied(f"Permission denied: the nodes of {name!r} are hidden")
         if not instances:
             return None
         prepared = self._prepare(
