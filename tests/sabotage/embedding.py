@@ -126,12 +126,12 @@ def anybody_operates(patch):
 @broken(Named(PATCHES + "test_a_patch_that_was_not_taken_is_no_base_for_the_next_one"))
 def patch_for_an_unconfirmed_base(patch):
     """A server assumes that each of its answers has reached the watch."""
-    take = SentRows.take
+    find = SentRows.find
 
     def sabotaged(sent, watch, seen):
-        return take(sent, watch, sent._entries[watch].digest if watch in sent._entries else seen)
+        return find(sent, watch, sent._entries[watch].digest if watch in sent._entries else seen)
 
-    patch.setattr(SentRows, "take", sabotaged)
+    patch.setattr(SentRows, "find", sabotaged)
 
 
 @broken(Named(PATCHES + "test_tokens_share_equal_results_and_never_see_each_others_rows"))

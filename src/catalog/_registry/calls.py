@@ -24,7 +24,7 @@ _DEPTH: Final = ContextVar("depth", default=0)
 
 @frozen
 class Reply(quorum.Immutable, Generic[T_co]):
-    """The result of a blocking query. Readers share it, so do not mutate its value."""
+    """The result of a blocking query. Readers share it if its value is immutable."""
 
     value: T_co
     index: int

@@ -32,6 +32,9 @@ INSTANCES_MAX: Final = 200_000
 """The instances in all slots of a connection. Above this, the least recently used slots end."""
 SLOT_INSTANCES: Final = 10
 """The additional charge for each slot."""
+REPLY_BYTES: Final = 1024
+PART_HEADER_BYTES: Final = 5
+"""The room in a frame for the reply without its instances, and for the length of each instance."""
 
 
 class _Slot(NamedTuple):
@@ -62,6 +65,7 @@ class SentLookups:
             parts, spans = old.parts, [(0, len(old.parts))]
         else:
             parts = encode_instances(view.name, view.instances, (old.instances, old.parts))
+            _check_whole_size(view.name, parts)
             spans = spans_between(old.parts, parts)
         new = _Slot(old.number, view.instances, parts)
         ended = self._to_end(key, new.size - (old.size if key in self._slots else 0))
@@ -84,6 +88,16 @@ class SentLookups:
                 keys.append(key)
                 excess -= slot.size
         return keys
+
+
+def _check_whole_size(name: str, parts: list[bytes]) -> None:
+    """Refuse a result when it outgrows a frame, and not only when a reconnect needs all of it."""
+    size = REPLY_BYTES + sum(map(len, parts)) + PART_HEADER_BYTES * len(parts)
+    if size > codec.RESULT_BYTES_MAX:
+        raise ProtocolError(
+            f"the instances of {name!r} have {size} bytes; the limit is {codec.RESULT_BYTES_MAX}: "
+            f"split the service, or shorten its metadata"
+        )
 
 
 class ReceivedLookups:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
 from copy import copy as copy_of
+from copy import deepcopy
 from functools import cache, partial
 from itertools import count
 from math import inf
@@ -140,16 +141,19 @@ class Servers:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> Reply[T]:
-        """Run a query as a possibly blocking or cached read. Its arguments must be hashable."""
+        """Run a query as a possibly blocking or cached read. Its arguments must be hashable.
+
+        Such reads share one reply. `deepcopy` returns that very object, unless it is mutable.
+        """
         ask = partial(self._ask, options, query, args, kwargs)
         if options.after is not None:
             with self.following(REPEAT_SECONDS, query, *args, **kwargs) as copy:
                 if isinstance(options, Following):
                     return await _follow(copy, ask, options.after, options)
-                return await self._wait(copy, ask, options.after, options)
+                return deepcopy(await self._wait(copy, ask, options.after, options))
         if options.max_age is not None:
             with self.following(CACHE_SECONDS, query, *args, **kwargs) as copy:
-                return await _cached(copy, ask, options.max_age)
+                return deepcopy(await _cached(copy, ask, options.max_age))
         return await ask()
 
     async def backup(self, path: str | Path) -> int:
@@ -280,7 +284,9 @@ class Results(AsyncIterator[T], Generic[T]):
         self._servers, self._query, self._args, self._kwargs = servers, query, args, kwargs
         self._watch: Any = None
         self._handle: Handle | None = None
-        self._last: list[T] = []
+        self._last: quorum.lowlevel.SeenResult | None = None
+        self._may_repeat = False
+        """True until a new watch has yielded its first result, which the caller may have seen."""
 
     @property
     def connected(self) -> bool:
@@ -307,8 +313,10 @@ class Results(AsyncIterator[T], Generic[T]):
                 _raise_if_lacking(error)
                 raise
             else:
-                if self._last != [result]:  # a new watch begins with the result that is known
-                    self._last = [result]
+                seen = quorum.lowlevel.SeenResult(result)
+                is_repeated = self._may_repeat and seen == self._last
+                self._last, self._may_repeat = seen, False
+                if not is_repeated:
                     return result
 
     async def _next(self, route: Route) -> T:
@@ -319,7 +327,7 @@ class Results(AsyncIterator[T], Generic[T]):
                 await handle.read(nothing)
             part = self._servers.part_with(self._query, handle, route)
             self._watch = part.watch(self._query, *self._args, **self._kwargs)
-            self._handle = handle
+            self._handle, self._may_repeat = handle, True
         result: T = await anext(self._watch)
         return result
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from copy import deepcopy
 from typing import Any, Final
 
-from quorum._values.immutable import IMMUTABLE_TYPES
+from quorum._values.mutability import IMMUTABLE_TYPES
 from quorum._values.object_graph import field_names
 from quorumkit._caching import per_type
 

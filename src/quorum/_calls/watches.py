@@ -28,11 +28,12 @@ from attrs import define, field
 from quorum._calls.queries import Query, QueryRunner
 from quorum._core.messages import Index
 from quorum._objects.large_results import digest_of_answer, is_large
-from quorum._objects.listeners import Listener, returns_table
-from quorum._objects.rows import Rows
+from quorum._objects.listeners import Listener
+from quorum._objects.rows import Patch, Rows, RowsFingerprint
 from quorum._objects.topics import EVERYTHING, Topic, noting_reads
 from quorum._trio.server import loop_of
-from quorum._values.immutable import Immutable
+from quorum._values.changes import SeenResult
+from quorum._values.immutable import is_shareable
 from quorum.errors import QuorumError
 
 TIME_SHARE: Final = 0.25
@@ -60,7 +61,7 @@ class Update(NamedTuple):
     """The state had at least this entry."""
     answer: Any
     fingerprint: Any
-    """Equal for equal results: their `Rows`, the digest of their encoding, or `[answer]`."""
+    """Equal for equal results: a `RowsFingerprint`, an answer's digest, or a `SeenResult`."""
 
 
 _NO_RESULT: Final = Update(-1, _UNKNOWN, _UNKNOWN)
@@ -146,11 +147,15 @@ class _SharedWatch:
                 caller.update = update
                 self.release(caller)
         self.last = update._replace(answer=_UNKNOWN)
+        # Only the rows that were sent stay in memory, so prefer a caller's equal fingerprint.
+        current = next((each.seen for each in self.callers if each not in self.new_callers), None)
+        if isinstance(current, RowsFingerprint):
+            self.last = self.last._replace(fingerprint=current)
 
     def base(self) -> Rows | None:
         """Return the result that most callers probably have."""
         seen = next((caller.seen for caller in self.callers), None)
-        return seen if isinstance(seen, Rows) else None
+        return seen.rows() if isinstance(seen, RowsFingerprint) else None
 
     def release(self, caller: _Caller) -> None:
         """End the wait of a caller."""
@@ -214,7 +219,7 @@ class _Group:
         """The watches that any entry may concern. All others sleep until a topic changes."""
         self._sleepers: dict[Topic, set[_SharedWatch]] = {}
         self._listener = Listener(first.path, first.function, self._machine.state)
-        if not (self._machine.in_thread or returns_table(first.function)):
+        if not self._machine.in_thread:
             self._machine.listeners.add(self._listener)
         self._idle = trio.CancelScope()
         """Cancelled to make the task look at its watches without a new entry."""
@@ -332,14 +337,16 @@ class _Group:
         watch.runs, watch.is_wanted = watch.runs + 1, False
         with noting_reads() as topics:
             answer = await self._runner.answer(query)
-        if isinstance(answer, Rows):
-            update = Update(index, await self._runner.patch(query, answer, watch.base()), answer)
+            if isinstance(answer, Rows):
+                answer = await self._runner.patch(query, answer, watch.base())
+        if isinstance(answer, Patch):
+            update = Update(index, answer, RowsFingerprint(answer.rows))
         elif query.encode is not None:
             update = Update(index, answer, digest_of_answer(answer))
         else:
-            update = Update(index, answer, [answer])
+            update = Update(index, answer, SeenResult(answer, copy=False))
             # An immutable result shares its unchanged parts with the last one, so `==` is quick.
-            if not isinstance(answer, Immutable) and is_large(answer):
+            if not is_shareable(answer) and is_large(answer):
                 update = await watch.compare_in_thread(update)
         watch.publish(update)
         # A caller that is still new has come during the run, and needs the result of a later one.

@@ -35,7 +35,7 @@ import cbor2
 from quorum._machine.code_identity import note_import
 from quorum._machine.local_errors import raise_if_local
 from quorum._machine.running import NOW, RUNNING, Moment, is_served
-from quorum._objects.rows import RowPlace, place_of_rows
+from quorum._objects.row_places import RowPlace, place_of_rows
 from quorum._objects.transactions import in_transaction
 from quorum._values.cattrs_types import from_other_release
 from quorum._values.column_format import plain_of
@@ -222,7 +222,7 @@ class CommandMethod:
 
     @cached_property
     def row_place(self) -> RowPlace | None:
-        """Where the result has immutable rows, so that a watch can send only the changed ones."""
+        """Where the result has its rows, so that a watch can send only the changed ones."""
         return place_of_rows(self._hints.get("return", Any))
 
     @cached_property

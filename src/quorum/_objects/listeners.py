@@ -9,17 +9,14 @@ dict is assumed to change with every command.
 from __future__ import annotations
 
 from collections.abc import Callable
-from enum import Enum
 from operator import is_
-from typing import Any, Final, get_type_hints
+from typing import Any, Final
 
 from quorum._objects.commands import Path
 from quorum._objects.table import outside_tables
 from quorum._objects.topics import APPLICATION, EVERYTHING, TRACKED, Topic
-from quorum._values.immutable import IMMUTABLE_TYPES
+from quorum._values.mutability import is_immutable
 from quorum._values.object_graph import field_names, has_more_values
-from quorum._values.records import is_frozen
-from quorum._values.table_fields import tables_in
 
 TOPICS_MAX: Final = 50_000
 """If a listener has collected more topics, everything counts as changed."""
@@ -64,25 +61,8 @@ class Listener:
         return values
 
 
-def returns_table(function: Callable[..., Any]) -> bool:
-    """Return whether a result may contain a whole table, whose encoding reports no topics."""
-    try:
-        return bool(tables_in(get_type_hints(function).get("return")))
-    except (NameError, TypeError):  # no client can call such a function, so nothing is encoded
-        return False
-
-
 def never_changes(value: Any) -> bool:
     """Return True if a value and all its parts are known to be immutable."""
     if isinstance(value, list | dict):  # the usual case, which needs no counting
         return False
-    return not has_more_values(value, VALUES_MAX) and _is_immutable(value)
-
-
-def _is_immutable(value: Any) -> bool:
-    kind = value.__class__
-    if kind in (tuple, frozenset):
-        return all(map(_is_immutable, value))
-    if (names := field_names(kind)) is not None:
-        return is_frozen(kind) and all(_is_immutable(getattr(value, name)) for name in names)
-    return kind in IMMUTABLE_TYPES or isinstance(value, Enum)
+    return not has_more_values(value, VALUES_MAX) and is_immutable(value)

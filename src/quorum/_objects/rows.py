@@ -1,131 +1,170 @@
 """Delta encoding for results made of immutable rows: a server sends only the changed rows.
 
-A result qualifies if its annotation is a list, a tuple or a dict of immutable rows, or a simple
-class that wraps one, such as `Page(rows, total)`. Rows are compared by identity, which is fast and
-finds exactly the changed ones if the query returns the objects that the state holds.
+Rows are compared by identity, which is fast and finds exactly the changed ones if the query returns
+the objects that the state holds. That is sound only for immutable rows, so a server examines each
+row that is new to a result. If one is mutable, the result travels whole and is not kept.
 
-A *patch* consists of `quorumkit._differences` spans and an ordinary response containing only the
-new rows. It therefore needs no special encoding and works across releases of a class.
+A *patch* consists of `quorumkit._differences` spans for each collection, and an ordinary response
+containing only the new rows. It therefore needs no special encoding and works across releases of a
+class. The earlier result to which it applies is its *base*.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Mapping
-from enum import Enum
-from itertools import compress
-from operator import is_not
-from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
+import weakref
+from collections.abc import Hashable, Iterable, Sequence
+from itertools import chain, compress, repeat
+from operator import is_not, ne
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import cbor2
-from attrs import define, frozen
+from attrs import define
 
 from quorum._objects.large_results import INLINE_VALUES_MAX
-from quorum._values.immutable import IMMUTABLE_TYPES, Immutable
-from quorum._values.object_graph import DEPTH_MAX, differ, field_names, has_more_values
-from quorum._values.pydantic_models import is_model
-from quorum._values.records import field_hints, filled, is_frozen, only_stores_fields
-from quorum._values.unions import members_of
+from quorum._objects.row_places import RowPlace
+from quorum._values.changes import has_changed
+from quorum._values.mutability import estimated_bytes, is_immutable, unshared
+from quorum._values.object_graph import has_more_values
+from quorumkit._caching import cached_property
 from quorumkit._differences import NEW, Span, apply_spans, new_items, spans_between
+
+Spans: TypeAlias = Sequence[Sequence[Span]]
+"""The spans for each collection of a result."""
 
 _PATCH: Final = b"\x1e"
 """Begins a patch. It is invalid CBOR, so no other answer begins so."""
 
 
-@frozen
-class RowPlace:
-    """Where the results of one query have their rows."""
-
-    path: tuple[tuple[type, str], ...]
-    """The records around the rows, each with the field that leads to them."""
-    container: Any
-    """`list`, `tuple` or `dict`."""
-
-    def __str__(self) -> str:
-        return ".".join([*(name for _, name in self.path), self.container.__name__])
-
-    def rows_of(self, result: Any) -> Rows | None:
-        """Take a result apart; return None if it does not match its annotation."""
-        part: Any = result
-        for kind, name in self.path:
-            if type(part) is not kind:
-                return None
-            part = getattr(part, name)
-        if part.__class__ != self.container:
-            return None
-        items = tuple(part.items() if self.container is dict else part)
-        return Rows(self, self.with_items(result, ()), items)
-
-    def with_items(self, result: Any, items: Iterable[Any], depth: int = 0) -> Any:
-        """Return a copy of a result that has other rows."""
-        if depth == len(self.path):
-            return self.container(items)
-        kind, place = self.path[depth]
-        copy: object = object.__new__(kind)
-        for name in field_names(kind) or ():
-            value = getattr(result, name)
-            value = self.with_items(value, items, depth + 1) if name == place else value
-            object.__setattr__(copy, name, value)
-        return copy
-
-
-@define(eq=False)
-class Rows:
-    """A result that no later command changes, although its rows were not copied."""
-
+@define(eq=False, slots=False)
+class _SplitResult:
     place: RowPlace
     frame: Any
     """The result without any row."""
-    items: tuple[Any, ...]
-    """The rows; for a dict, the pairs of key and row."""
-    digest: bytes = b""
-    """That of the whole answer, if it was ever encoded."""
+    collections: tuple[tuple[Any, ...], ...]
+    """The rows of each collection."""
 
-    __hash__ = None  # type: ignore[assignment]
+    @property
+    def count(self) -> int:
+        """The number of rows."""
+        return sum(map(len, self.collections))
+
+
+@define(eq=False, slots=False)
+class Rows(_SplitResult):
+    """A result on a server. Its rows are not copied, so use them only if `examine` accepts them."""
+
+    sizes: Sequence[Sequence[int]] = ()
+    """The estimated bytes of each row. Empty until the rows are known to be immutable."""
+    digest: bytes = b""
+    """The digest of the whole answer, if it was ever encoded."""
+    answer_bytes: int = 0
+    """The length of the last whole answer, plus all patches that have led from it to this one."""
+
+    @classmethod
+    def of(cls, place: RowPlace, result: Any) -> Rows | None:
+        """Take a result apart. Return None if a quick look shows that it must travel whole."""
+        if (found := place.collections_in(result)) is None:
+            return None
+        frame = place.with_rows(result, repeat(()))
+        first_rows = tuple(next(iter(rows), None) for rows in found)
+        if has_more_values(frame, INLINE_VALUES_MAX) or not is_immutable(first_rows):
+            return None
+        return cls(place, unshared(frame), tuple(map(tuple, found)))
+
+    @cached_property
+    def frame_bytes(self) -> int:
+        """The estimated size of the frame."""
+        return estimated_bytes(self.frame)
+
+    @cached_property
+    def row_bytes(self) -> int:
+        """The estimated size of all rows, once they are examined."""
+        return sum(map(sum, self.sizes))
+
+    @cached_property
+    def content_key(self) -> Hashable:
+        """Equal for results whose rows are the same objects, and so share their memory."""
+        return hash(tuple(chain.from_iterable(map(_identities, self.collections))))
+
+    def result(self, collections: Iterable[Iterable[Any]] | None = None) -> Any:
+        """Return the result for encoding, optionally with other rows."""
+        return self.place.with_rows(self.frame, iter(collections or self.collections))
+
+    def changes_since(self, base: Rows | None) -> tuple[Spans, Sequence[Sequence[Any]]]:
+        """Return the spans that lead from `base` to this result, and each collection's new rows."""
+        if base is None:
+            return [[(NEW, len(rows))] for rows in self.collections], self.collections
+        old, new = map(_identities, base.collections), map(_identities, self.collections)
+        spans = list(map(spans_between, old, new))
+        return spans, list(map(new_items, spans, self.collections))
+
+    def examine(self, base: Rows | None, spans: Spans, new: Sequence[Sequence[Any]]) -> bool:
+        """Return whether the new rows from `changes_since` are immutable. If so, set `sizes`."""
+        if not all(map(is_immutable, chain.from_iterable(new))):
+            return False
+        sizes = [list(map(estimated_bytes, rows)) for rows in new]
+        self.sizes = sizes if base is None else list(map(apply_spans, spans, base.sizes, sizes))
+        return True
+
+    def is_same(self, base: Rows) -> bool:
+        """Compare in bounded time: a result with many rebuilt rows counts as different."""
+        if self is base:
+            return True
+        if has_changed(base.frame, self.frame):
+            return False
+        return all(map(_are_same, base.collections, self.collections))
+
+
+def _are_same(old: Sequence[Any], new: Sequence[Any]) -> bool:
+    if len(old) != len(new):
+        return False
+    if _are_tuples(new):
+        is_replaced = list(map(ne, _identities(old), _identities(new)))
+    else:
+        is_replaced = list(map(is_not, old, new))
+    old, new = tuple(compress(old, is_replaced)), tuple(compress(new, is_replaced))
+    if has_more_values(new, INLINE_VALUES_MAX):
+        return False
+    return is_immutable(new) and not has_changed(old, new)
+
+
+def _are_tuples(rows: Sequence[Any]) -> bool:
+    return bool(rows) and type(rows[0]) is tuple
+
+
+def _identities(rows: Sequence[Any]) -> Iterable[Hashable]:
+    """Identify each row. A tuple is identified by its items, because `items()` makes new pairs."""
+    if not _are_tuples(rows) or set(map(type, rows)) != {tuple}:
+        return map(id, rows)
+    if set(map(len, rows)) == {2}:  # the usual case, and three times as fast
+        return [(id(key), id(row)) for key, row in rows]
+    return [tuple(map(id, row)) for row in rows]
+
+
+def saves_bytes(spans: Spans) -> bool:
+    """Return whether a patch is worth sending. Many short spans would save nothing."""
+    kept = [length for start, length in chain.from_iterable(spans) if start != NEW]
+    return bool(kept) and len(kept) <= sum(kept) // 2 + 1
+
+
+class RowsFingerprint:
+    """Stands for a result while a watch waits. Only `SentRows` keeps the rows in memory.
+
+    It also equals the digest of the whole answer, which is all that remains after an eviction.
+    """
+
+    def __init__(self, rows: Rows) -> None:
+        self.rows, self._digest = weakref.ref(rows), rows.digest
 
     def __eq__(self, other: object) -> bool:
-        """Like `is_same`, in bounded time: results with many rebuilt rows count as different."""
-        if not isinstance(other, Rows):
-            return other == self.digest != b""
-        if self.digest and other.digest:
-            return self.digest == other.digest
-        return self is other or self.is_same(other, INLINE_VALUES_MAX)
+        if not isinstance(other, RowsFingerprint):
+            return other == self._digest != b""
+        if self._digest and other._digest:
+            return self._digest == other._digest
+        ours, theirs = self.rows(), other.rows()
+        return ours is not None and theirs is not None and ours.is_same(theirs)
 
-    def is_same(self, other: Rows, values_max: int | None = None) -> bool:
-        """Return whether both have the same values, even in fields that `==` ignores."""
-        if len(self.items) != len(other.items) or differ([self.frame], [other.frame], DEPTH_MAX):
-            return False
-        ours, theirs = self._parts(), other._parts()
-        is_replaced = list(map(is_not, ours, theirs))
-        ours, theirs = list(compress(ours, is_replaced)), list(compress(theirs, is_replaced))
-        if values_max is not None and has_more_values(ours, values_max):
-            return False
-        return not (ours and differ(ours, theirs, DEPTH_MAX))
-
-    def result(self) -> Any:
-        """Return the result, in a new container."""
-        return self.place.with_items(self.frame, self.items)
-
-    def changes_since(self, base: Rows | None) -> tuple[list[Span] | None, Any]:
-        """Return the spans of a patch, and its result; without spans, that is the whole result."""
-        if base is not None:
-            spans = spans_between(base._identities(), self._identities())  # noqa: SLF001 - its own class
-            kept = [length for start, length in spans if start != NEW]
-            if kept and len(kept) <= sum(kept) // 2 + 1:  # many short spans would save nothing
-                return spans, self.place.with_items(self.frame, new_items(spans, self.items))
-        return None, self.result()
-
-    def patched(self, spans: list[Span], changes: Rows) -> Rows:
-        """Return the later result; the reverse of `changes_since`."""
-        return Rows(self.place, changes.frame, apply_spans(spans, self.items, changes.items))
-
-    def _parts(self) -> Iterable[Any]:
-        is_dict = self.place.container is dict
-        return [part for pair in self.items for part in pair] if is_dict else self.items
-
-    def _identities(self) -> Iterable[Hashable]:
-        if self.place.container is dict:
-            return [(id(key), id(row)) for key, row in self.items]
-        return map(id, self.items)
+    __hash__ = None  # type: ignore[assignment]
 
 
 class Patch(NamedTuple):
@@ -133,7 +172,7 @@ class Patch(NamedTuple):
 
     rows: Rows
     base: Rows | None
-    spans: list[Span] | None
+    spans: Spans | None
     body: bytes
 
     def fits(self, base: Rows | None) -> bool:
@@ -147,61 +186,45 @@ class Patch(NamedTuple):
         """
         if self.spans is None:
             return self.body
-        return _PATCH + cbor2.dumps([seen, self.spans, self.body])
+        return _PATCH + cbor2.dumps([seen, *self.spans, self.body])
 
 
-def split_patch(answer: bytes) -> tuple[list[Span] | None, bytes]:
+# The client's side.
+
+
+def is_patch(answer: bytes) -> bool:
+    """Return whether an answer needs a base."""
+    return answer.startswith(_PATCH)
+
+
+def split_patch(answer: bytes) -> tuple[Spans | None, bytes]:
     """Return the spans and the body of an answer; one that is no patch has no spans."""
-    if not answer.startswith(_PATCH):
+    if not is_patch(answer):
         return None, answer
-    _seen, spans, body = cbor2.loads(answer.removeprefix(_PATCH))
+    _seen, *spans, body = cbor2.loads(answer.removeprefix(_PATCH))
     return spans, body
 
 
-def place_of_rows(annotation: Any, outer: tuple[tuple[type, str], ...] = ()) -> RowPlace | None:
-    """Return where the results of this type have their rows; None if they must travel whole."""
-    kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
-    if kind in (list, dict, Mapping) or (kind is tuple and arguments[-1:] == (...,)):
-        has_rows = arguments and all(map(_is_immutable, arguments))
-        return RowPlace(outer, dict if kind is Mapping else kind) if has_rows else None
-    # Code in a record might object to getting only some of the rows.
-    if not _is_record(kind) or is_model(kind) or not only_stores_fields(kind):
-        return None
-    if any(kind is each for each, _ in outer):
-        return None
-    fields = _field_types(annotation)
-    for name, field_type in fields.items():
-        others = (each for other, each in fields.items() if other != name)
-        place = place_of_rows(field_type, (*outer, (kind, name)))
-        if place is not None and all(map(_is_immutable, others)):
-            return place
-    return None
+@define(eq=False, slots=False)
+class ReceivedRows(_SplitResult):
+    """A result that a client keeps as a base. No caller ever gets a mutable part of it."""
 
+    are_immutable: bool
+    """False if callers need copies of the rows. A table's read-only lists arrive as plain ones."""
 
-def _is_immutable(annotation: Any, outer: tuple[Any, ...] = ()) -> bool:
-    """Return whether nothing in a value of this type can change in place."""
-    if annotation is ... or annotation in outer:
-        return True
-    kind, parts = get_origin(annotation) or annotation, get_args(annotation)
-    if (members := members_of(annotation)) != (annotation,):
-        parts = members
-    elif kind in (Literal, *IMMUTABLE_TYPES) or (
-        isinstance(kind, type) and issubclass(kind, Immutable | Enum)
-    ):
-        return True
-    elif _is_record(kind) and is_frozen(kind):
-        parts = tuple(_field_types(annotation).values())
-    elif kind not in (tuple, frozenset):
-        return False
-    return bool(parts) and all(_is_immutable(part, (*outer, annotation)) for part in parts)
+    def result(self) -> Any:
+        """Return a result that belongs to its caller."""
+        collections = self.collections if self.are_immutable else unshared(self.collections)
+        return self.place.with_rows(unshared(self.frame), iter(collections))
 
+    def patched(self, spans: Spans, changes: ReceivedRows) -> ReceivedRows:
+        """Return the later result; the reverse of `Rows.changes_since`."""
+        collections = tuple(map(apply_spans, spans, self.collections, changes.collections))
+        are_immutable = self.are_immutable and changes.are_immutable
+        return ReceivedRows(self.place, changes.frame, collections, are_immutable)
 
-def _is_record(kind: Any) -> bool:
-    return isinstance(kind, type) and bool(field_names(kind))
-
-
-def _field_types(annotation: Any) -> dict[str, Any]:
-    kind = get_origin(annotation) or annotation
-    held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
-    hints = field_hints(kind)
-    return {name: filled(hints.get(name, Any), held) for name in field_names(kind) or ()}
+    def is_same(self, base: ReceivedRows) -> bool:
+        """Return whether a watch has nothing to report."""
+        return not (
+            has_changed(base.frame, self.frame) or has_changed(base.collections, self.collections)
+        )

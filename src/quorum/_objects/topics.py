@@ -41,6 +41,11 @@ def note_read(battery: object, *piece: Hashable) -> None:
         topics.add((id(battery), piece))
 
 
+def is_noting_reads() -> bool:
+    """Return whether the running query belongs to a watch."""
+    return _READ.get() is not None
+
+
 def note_change(battery: object, *piece: Hashable) -> None:
     """Report that the running command changes a piece of a battery."""
     announce((id(battery), piece))

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from copy import copy
 from functools import partial
-from itertools import count
+from itertools import count, repeat
 from logging import WARNING
 from math import inf
 from pathlib import Path as FilePath
@@ -39,7 +39,7 @@ from quorum._objects.as_json import SHOW
 from quorum._objects.commands import CommandMethod, Path, command_of
 from quorum._objects.guarded import with_credential
 from quorum._objects.large_results import digest_of_answer
-from quorum._objects.rows import Rows, split_patch
+from quorum._objects.rows import ReceivedRows, is_patch, split_patch
 from quorum._remote.core.choice import LockedOut
 from quorum._remote.core.client import ClientCore
 from quorum._remote.core.cluster import KnownCluster, Servers, View
@@ -51,7 +51,8 @@ from quorum._remote.last_reads import ROWS_MIN, LastRead, LastReads
 from quorum._remote.methods import describe, describe_query
 from quorum._remote.protocol import AGE, UNCHANGED, WITH_BASE
 from quorum._trio.backup_file import write_backup
-from quorum._values.immutable import Immutable, LastAnswers
+from quorum._values.immutable import LastAnswers, is_shareable
+from quorum._values.mutability import is_immutable
 from quorum.codec import unpack_mark
 from quorum.errors import (
     AppliedWithoutResult,
@@ -166,15 +167,24 @@ class EncodedQuery(NamedTuple):
             call.data_with_base = WITH_BASE + cbor2.dumps(base)
         return call
 
-    def decode(self, base: Rows | None, answer: bytes) -> tuple[Any, Rows | None]:
-        """Return the whole result, from a patch for `base` or any other answer, and its rows."""
+    def decode(
+        self, base: ReceivedRows | None, answer: bytes, rows_min: int = 0
+    ) -> tuple[Any, ReceivedRows | None]:
+        """Return the whole result, from a patch for `base` or any other answer.
+
+        Also return the base for the next answer, if the result has at least `rows_min` rows.
+        """
         (spans, body), place = split_patch(answer), self.method.row_place
         # The body of a patch must not displace the last whole result.
         keys = self.keys if spans is None else (b"patch " + self.keys[-1],)
-        result = self.client.last_answers.decode(keys, self.method.client_result, body)
-        rows = None if place is None else place.rows_of(result)
+        result, is_shared = self.client.last_answers.decode(keys, self.method.client_result, body)
+        found = None if place is None else place.collections_in(result)
+        rows = None
+        if place is not None and found is not None and sum(map(len, found)) >= rows_min:
+            frame, collections = place.with_rows(result, repeat(())), tuple(map(tuple, found))
+            rows = ReceivedRows(place, frame, collections, is_shared or is_immutable(collections))
         if spans is None:
-            return result, rows
+            return result if rows is None or is_shared else rows.result(), rows
         if base is None or rows is None:
             raise TypeError(f"the result of {self.method} does not match its annotation")
         rows = base.patched(spans, rows)
@@ -183,10 +193,12 @@ class EncodedQuery(NamedTuple):
     def _decode_read(self, last: LastRead | None, answer: bytes) -> Any:
         if last is not None and answer == UNCHANGED:
             return last.rows.result() if last.shared is None else last.shared
-        result, rows = self.decode(None if last is None else last.rows, answer)
-        if rows is not None and (last is not None or len(rows.items) >= ROWS_MIN):
-            size = max(len(answer), 0 if last is None else last.size)
-            shared = result if isinstance(result, Immutable) else None
+        base, rows_min = (None, ROWS_MIN) if last is None else (last.rows, 0)
+        result, rows = self.decode(base, answer, rows_min)
+        if rows is not None:
+            size = len(answer) + (last.size if last is not None and is_patch(answer) else 0)
+            is_shared = rows.are_immutable and is_shareable(result) and is_immutable(rows.frame)
+            shared = result if is_shared else None
             read = LastRead(digest_of_answer(answer), rows, size, shared)
             self.client.last_reads.keep(self.data, read)
         return result
@@ -296,7 +308,8 @@ class Client(Generic[S]):
         or restored from a backup. The watch raises `Unavailable` only if the servers reject this
         client, for example because of a wrong secret.
 
-        If the result is a list, a tuple or a dict of immutable rows, only changed rows are sent.
+        Each result is yours to modify. If it consists of a table's rows, or of other immutable
+        values, only the changed ones are sent.
         """
         return AsyncWatch(self._encode_query(query, args, kwargs), self._shared.driver.run)
 
@@ -444,7 +457,7 @@ class _Received(NamedTuple):
     """A decoded answer of a watch."""
 
     result: Any
-    rows: Rows | None
+    rows: ReceivedRows | None
     is_news: bool
     """False for the last result again: another server knows nothing of the patches so far."""
 
@@ -460,7 +473,7 @@ class RemoteWatch(Generic[R]):
         self._number, self._view = next(query.client.watch_numbers), View()
         self._seen, self._seen_in = b"", ""
         """The digest of the last answer, and the ID of the cluster that gave it."""
-        self._rows: Rows | None = None
+        self._rows: ReceivedRows | None = None
         """The last result, if a patch can be applied to it."""
 
     @property
@@ -483,12 +496,12 @@ class RemoteWatch(Generic[R]):
             self._advance(call, None)
             raise
 
-    def _decode(self, base: Rows | None, answer: bytes) -> _Received:
+    def _decode(self, base: ReceivedRows | None, answer: bytes) -> _Received:
         """Decode an answer. This may run in another thread, and its caller may be cancelled."""
         result, rows = self._query.decode(base, answer)
         return _Received(result, rows, not (base and rows and rows.is_same(base)))
 
-    def _advance(self, call: RemoteCall[_Received], rows: Rows | None) -> None:
+    def _advance(self, call: RemoteCall[_Received], rows: ReceivedRows | None) -> None:
         if call.answer is not None:
             self._seen, self._seen_in = digest_of_answer(call.answer), self._view.cluster_id
             self._rows = rows

@@ -5,7 +5,7 @@ from __future__ import annotations
 from threading import Lock
 from typing import Any, Final, NamedTuple
 
-from quorum._objects.rows import Rows
+from quorum._objects.rows import ReceivedRows
 
 ROWS_MIN: Final = 100
 """A result with fewer rows is quick to send whole."""
@@ -19,9 +19,9 @@ class LastRead(NamedTuple):
     """A result, with the digest of the answer that produced it."""
 
     digest: bytes
-    rows: Rows
+    rows: ReceivedRows
     size: int
-    """The bytes of the largest answer so far."""
+    """The bytes of the last whole answer, and of all patches since."""
     shared: Any
     """The result itself if it is `Immutable`, or else None."""
 
@@ -41,10 +41,10 @@ class LastReads:
         """Replace the last result of a call."""
         with self._lock:
             self._entries.pop(call, None)
-            if len(read.rows.items) >= ROWS_MIN:
+            if read.rows.count >= ROWS_MIN:
                 self._entries[call] = read
-            rows = sum(len(each.rows.items) for each in self._entries.values())
+            rows = sum(each.rows.count for each in self._entries.values())
             size = sum(each.size for each in self._entries.values())
             while rows > ROWS_MAX or size > BYTES_MAX:
                 oldest = self._entries.pop(next(iter(self._entries)))
-                rows, size = rows - len(oldest.rows.items), size - oldest.size
+                rows, size = rows - oldest.rows.count, size - oldest.size

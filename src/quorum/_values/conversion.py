@@ -113,6 +113,9 @@ def register_type(
     replicated class. Logs and snapshots contain the stored values, so later releases must still be
     able to read them.
 
+    A `Table` accepts only immutable objects. It takes a registered object for immutable if it
+    hashes by value, as a frozen class without lists does. Never modify such an object in place.
+
     Args:
         kind: the class to register.
         stored_as: the stored representation, which may be any supported type. A dataclass can gain

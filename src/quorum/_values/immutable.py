@@ -8,16 +8,18 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from copy import copy
 from operator import is_
 from threading import Lock
 from typing import Any, Final, Self
 
-from quorum._values.object_graph import SCALARS, field_names
-from quorum._values.unions import NATIVE_TYPES
-
-IMMUTABLE_TYPES: Final = {*SCALARS, *NATIVE_TYPES, Decimal, date, datetime, time, timedelta}
+from quorum._values.mutability import (
+    IMMUTABLE_TYPES,
+    is_immutable,
+    is_mutable_class,
+    unshared,
+)
+from quorum._values.object_graph import field_names
 
 KEPT_BYTES_MAX: Final = 2 << 20
 """The size of all calls and encoded answers that a server or a client keeps with their results."""
@@ -30,13 +32,41 @@ class Immutable:
     """Base class for frozen records that are deeply immutable.
 
     Callers share such a result instead of receiving copies. As long as a query's result consists of
-    the same objects, a server encodes it only once and a client decodes it only once.
+    the same objects, a server encodes it only once and a client decodes it only once. A record
+    that turns out to contain a plain list, dict or set is copied like any other result.
     """
 
     __slots__ = ()
 
     def __deepcopy__(self, _memo: object) -> Self:
-        return self
+        if is_shareable(self):
+            return self
+        record = copy(self)
+        for name in field_names(type(self)) or ():
+            object.__setattr__(record, name, unshared(getattr(self, name)))
+        return record
+
+
+def is_shareable(result: object) -> bool:
+    """Return whether a result is `Immutable`, and a spot check finds nothing mutable in it.
+
+    A full check would cost each read the time that the class is meant to save.
+    """
+    return isinstance(result, Immutable) and _looks_immutable(result)
+
+
+def _looks_immutable(value: Any) -> bool:
+    """Check all fields of a record, but only the first item of a tuple."""
+    kind = type(value)
+    if kind is tuple:
+        return not value or isinstance(value[0], Immutable) or _looks_immutable(value[0])
+    if is_mutable_class(kind):
+        return False
+    for name in field_names(kind) or ():
+        part = getattr(value, name, None)
+        if type(part) not in IMMUTABLE_TYPES and not _looks_immutable(part):
+            return False
+    return True
 
 
 class LastAnswers:
@@ -48,7 +78,7 @@ class LastAnswers:
     """
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[bytes, tuple[Immutable, bytes]] = OrderedDict()
+        self._entries: OrderedDict[bytes, tuple[object, bytes]] = OrderedDict()
         self._size, self._lock = 0, Lock()
 
     def answer_for(self, keys: Sequence[bytes], result: object) -> bytes | None:
@@ -58,18 +88,21 @@ class LastAnswers:
                 return last[1]
         return None
 
-    def decode(self, keys: Sequence[bytes], decode: Callable[[bytes], Any], answer: bytes) -> Any:
-        """Return the result in an answer; the same object, if this call had it last time."""
+    def decode(
+        self, keys: Sequence[bytes], decode: Callable[[bytes], Any], answer: bytes
+    ) -> tuple[Any, bool]:
+        """Return the result in an answer, and whether it is immutable and shared among callers."""
         for key in keys:
             if (last := self._entries.get(key)) is not None and last[1] == answer:
-                return last[0]
+                return last[0], True
         result = decode(answer)
-        self.keep(keys, result, answer)
-        return result
+        if is_shared := isinstance(result, Immutable) and is_immutable(result):
+            self.keep(keys, result, answer)
+        return result, is_shared
 
     def keep(self, keys: Sequence[bytes], result: object, answer: bytes) -> None:
         """Remember a result if it is immutable, and forget the oldest ones if there is no room."""
-        if not isinstance(result, Immutable):
+        if not is_shareable(result):
             return
         with self._lock:
             for key in keys:
