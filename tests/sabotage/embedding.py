@@ -25,6 +25,7 @@ SLOW = "tests/quorum/calls/test_slow_calls.py::"
 CLIENT = "tests/quorum/remote/test_client.py::"
 WATCHES = "tests/quorum/calls/test_watches.py::"
 PATCHES = "tests/quorum/remote/test_patches.py::"
+RESULTS = "tests/quorum/remote/test_watch_results.py::"
 QUERIES = "tests/quorum/calls/test_queries.py::"
 TABLES = "tests/quorum/batteries/test_table.py::"
 GUARDED = "tests/quorum/remote/test_guarded.py::"
@@ -132,6 +133,24 @@ def patch_for_an_unconfirmed_base(patch):
         return find(sent, watch, sent._entries[watch].digest if watch in sent._entries else seen)
 
     patch.setattr(SentRows, "find", sabotaged)
+
+
+@broken(Named(RESULTS + "test_the_value_decides_whether_a_row_is_immutable[9-room]"))
+def mutable_row_in_a_base(patch):
+    """A server compares any row by identity."""
+    patch.setattr("quorum._objects.rows.is_immutable", lambda _: True)
+
+
+@broken(Named(RESULTS + "test_a_result_belongs_to_its_caller[as_list]"))
+def base_shared_with_the_caller(patch):
+    """A client hands out the rows to which it applies the next patch."""
+    patch.setattr("quorum._objects.rows.unshared", lambda value: value)
+
+
+@broken(Named(RESULTS + "test_a_watch_depends_on_all_rows_in_its_result[nested]"))
+def returned_table_not_noted(patch):
+    """A watch depends only on what its query has read."""
+    patch.setattr("quorum._calls.queries.note_tables", lambda _: None)
 
 
 @broken(Named(PATCHES + "test_tokens_share_equal_results_and_never_see_each_others_rows"))

@@ -13,6 +13,7 @@ from operator import is_
 from threading import Lock
 from typing import Any, Final, Self
 
+from quorum._machine.running import RUNNING
 from quorum._values.mutability import (
     IMMUTABLE_TYPES,
     is_immutable,
@@ -39,7 +40,8 @@ class Immutable:
     __slots__ = ()
 
     def __deepcopy__(self, _memo: object) -> Self:
-        if is_shareable(self):
+        # A command always gets the same object, so that old logs replay unchanged.
+        if RUNNING.get() is not None or is_shareable(self):
             return self
         record = copy(self)
         for name in field_names(type(self)) or ():
