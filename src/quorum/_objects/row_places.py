@@ -6,15 +6,7 @@ agree on it. The annotation says only where to look: see `quorum._objects.rows`.
 
 from __future__ import annotations
 
-from collections.abc import (
-    Collection,
-    Iterable,
-    Iterator,
-    Mapping,
-    MutableMapping,
-    MutableSequence,
-    Sequence,
-)
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import NoneType
 from typing import Any, Final, get_args, get_origin
 
@@ -29,11 +21,7 @@ from quorum._values.table_fields import TableBase, is_table_type
 from quorum._values.unions import members_of
 from quorumkit._read_only import plain_class
 
-_COLLECTIONS: Final[dict[Any, type]] = {
-    **dict.fromkeys((list, Sequence, MutableSequence, Collection, Iterable), list),
-    **dict.fromkeys((dict, Mapping, MutableMapping), dict),
-    tuple: tuple,
-}
+_COLLECTIONS: Final[dict[Any, type]] = {list: list, tuple: tuple, dict: dict, Mapping: dict}
 
 
 @frozen
@@ -113,8 +101,9 @@ def _with_parts(wrapper: Any, parts: dict[Any, Any]) -> Any:
 def place_of_rows(annotation: Any, outer: tuple[type, ...] = ()) -> RowPlace | None:
     """Return where the results of this type have their rows; None if they must travel whole."""
     members = [each for each in members_of(annotation) if each is not NoneType]
-    if len(members) != 1:
-        return None
+    if len(members) != 1:  # `Sequence` is such a union, of a list and a tuple
+        options = {place_of_rows(each, outer) for each in members}
+        return RowPlace(list) if options == {RowPlace(list), RowPlace(tuple)} else None
     kind, arguments = get_origin(members[0]) or members[0], get_args(members[0])
     if not isinstance(kind, type) or kind in outer or kind in CUSTOM_TYPES:
         return None

@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Hashable, Iterable, Sequence
 from itertools import chain, compress, repeat
 from operator import is_not, ne
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 import cbor2
 from attrs import define
@@ -23,8 +23,8 @@ from attrs import define
 from quorum._objects.large_results import INLINE_VALUES_MAX
 from quorum._objects.row_places import RowPlace
 from quorum._values.changes import has_changed
-from quorum._values.mutability import estimated_bytes, is_immutable, unshared
-from quorum._values.object_graph import has_more_values
+from quorum._values.mutability import estimated_bytes, is_immutable, mutable_parts, unshared
+from quorum._values.object_graph import field_names, has_more_values
 from quorumkit._caching import cached_property
 from quorumkit._differences import NEW, Span, apply_spans, new_items, spans_between
 
@@ -212,10 +212,28 @@ class ReceivedRows(_SplitResult):
     are_immutable: bool
     """False if callers need copies of the rows. A table's read-only lists arrive as plain ones."""
 
+    @classmethod
+    def of(cls, place: RowPlace, result: Any, rows_min: int, *, is_shared: bool) -> Self | None:
+        """Take a result apart, unless it has too few rows. A shared result is immutable."""
+        found = place.collections_in(result)
+        if found is None or sum(map(len, found)) < rows_min:
+            return None
+        frame, collections = place.with_rows(result, repeat(())), tuple(map(tuple, found))
+        are_immutable = is_shared or all(map(is_immutable, chain.from_iterable(collections)))
+        return cls(place, frame, collections, are_immutable)
+
+    @property
+    def has_mutable_records(self) -> bool:
+        """True if the first rows show that the server will send no patch for this result."""
+        parts = mutable_parts(tuple(rows[:1] for rows in self.collections))
+        return not self.are_immutable and any(field_names(type(part)) for part in parts)
+
     def result(self) -> Any:
         """Return a result that belongs to its caller."""
-        collections = self.collections if self.are_immutable else unshared(self.collections)
-        return self.place.with_rows(unshared(self.frame), iter(collections))
+        collections = (
+            rows if self.are_immutable else map(unshared, rows) for rows in self.collections
+        )
+        return self.place.with_rows(unshared(self.frame), collections)
 
     def patched(self, spans: Spans, changes: ReceivedRows) -> ReceivedRows:
         """Return the later result; the reverse of `Rows.changes_since`."""

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from copy import copy
 from functools import partial
-from itertools import count, repeat
+from itertools import count
 from logging import WARNING
 from math import inf
 from pathlib import Path as FilePath
@@ -178,13 +178,11 @@ class EncodedQuery(NamedTuple):
         # The body of a patch must not displace the last whole result.
         keys = self.keys if spans is None else (b"patch " + self.keys[-1],)
         result, is_shared = self.client.last_answers.decode(keys, self.method.client_result, body)
-        found = None if place is None else place.collections_in(result)
-        rows = None
-        if place is not None and found is not None and sum(map(len, found)) >= rows_min:
-            frame, collections = place.with_rows(result, repeat(())), tuple(map(tuple, found))
-            rows = ReceivedRows(place, frame, collections, is_shared or is_immutable(collections))
+        rows = ReceivedRows.of(place, result, rows_min, is_shared=is_shared) if place else None
         if spans is None:
-            return result if rows is None or is_shared else rows.result(), rows
+            if rows is None or rows.has_mutable_records:
+                return result, None
+            return result if is_shared else rows.result(), rows
         if base is None or rows is None:
             raise TypeError(f"the result of {self.method} does not match its annotation")
         rows = base.patched(spans, rows)

@@ -20,6 +20,7 @@ from quorum._values.object_graph import (
     blocks,
     columns_of,
     differ,
+    field_names,
 )
 from quorum._values.pydantic_models import is_model
 from quorum._values.table_fields import TableBase
@@ -44,7 +45,16 @@ class SeenResult:
 
 def has_changed(old: Any, new: Any) -> bool:
     """Return whether two results differ. The parts that they share are not examined."""
-    return old is not new and _any_changed([old], [new], DEPTH_MAX)
+    return old is not new and (_has_other_number(old, new) or _any_changed([old], [new], DEPTH_MAX))
+
+
+def _has_other_number(old: Any, new: Any) -> bool:
+    """Return True if an integer field differs. An index or a total often reveals a change."""
+    for name in field_names(type(old)) or ():
+        before, after = getattr(old, name, None), getattr(new, name, None)
+        if type(before) is int is type(after) and before != after:
+            return True
+    return False
 
 
 def _any_changed(old: list[Any], new: list[Any], depth_max: int) -> bool:

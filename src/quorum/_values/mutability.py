@@ -13,6 +13,7 @@ from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from itertools import chain
+from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ import attrs
 from quorum._values.custom_types import CUSTOM_TYPES
 from quorum._values.object_graph import SCALARS, are_only_parts, field_names
 from quorum._values.pydantic_models import is_model
-from quorum._values.records import is_frozen, only_stores_fields
+from quorum._values.records import is_frozen, only_checks_fields, only_stores_fields
 from quorum._values.table_fields import TableBase
 from quorum._values.unions import NATIVE_TYPES
 from quorumkit._caching import per_type
@@ -90,6 +91,9 @@ def hashes_by_value(value: object) -> bool:
 def parts_getter(kind: Any) -> Callable[[Any], Iterable[Any]]:
     """Return a function that returns the fields, the items, or the keys and values of a value."""
     if names := field_names(kind):
+        is_complete = not is_model(kind) and (only_stores_fields(kind) or only_checks_fields(kind))
+        if is_complete and len(names) > 1:
+            return attrgetter(*names)  # faster, but each field must have a value
         return lambda record: [getattr(record, name, None) for name in names]
     if issubclass(kind, (dict, MappingProxyType)):
         return lambda mapping: chain(mapping, mapping.values())
@@ -115,27 +119,38 @@ def unshared(value: Any) -> Any:
     kind = type(value)
     if kind in IMMUTABLE_TYPES:
         return value
-    if kind in (list, tuple, set):
+    if kind in (list, set):
         is_flat = IMMUTABLE_TYPES.issuperset(map(type, value))
         return kind(value if is_flat else map(unshared, value))
-    if kind in (dict, MappingProxyType):
-        return kind({key: unshared(item) for key, item in value.items()})
+    if kind is dict:
+        return {key: unshared(item) for key, item in value.items()}
+    if (names := field_names(kind)) and not _has_hidden_state(value):
+        return _unshared_record(value, names)
     if is_immutable(value):
         return value
+    if kind is tuple:
+        return tuple(map(unshared, value))
     if custom := CUSTOM_TYPES.get(kind):
         return custom.structure(unshared(custom.unstructure(value)))
-    names = field_names(kind)
-    if names is None or isinstance(value, TableBase) or _has_hidden_state(value):
-        return deepcopy(value)
-    record = record_copier(kind)(value)
+    return kind(unshared(dict(value))) if kind is MappingProxyType else deepcopy(value)
+
+
+def _unshared_record(original: Any, names: tuple[str, ...]) -> Any:
+    kind = type(original)
+    record = record_copier(kind)(original) if is_mutable_class(kind) else original
     for name in names:
-        if type(part := getattr(value, name, None)) not in IMMUTABLE_TYPES:
-            object.__setattr__(record, name, unshared(part))
+        part = getattr(original, name, None)
+        if type(part) not in IMMUTABLE_TYPES and (new := unshared(part)) is not part:
+            if record is original:
+                record = record_copier(kind)(original)
+            object.__setattr__(record, name, new)
     return record
 
 
 def _has_hidden_state(record: Any) -> bool:
-    return record_copier(type(record)) is copy and not are_only_parts(type(record), [record])
+    if record_copier(kind := type(record)) is not copy:
+        return False
+    return isinstance(record, TableBase) or not are_only_parts(kind, [record])
 
 
 @per_type

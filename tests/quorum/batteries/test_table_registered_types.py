@@ -1,9 +1,9 @@
 """A table accepts the objects of a registered class only if they are immutable."""
 
 from dataclasses import dataclass, field, make_dataclass
+from importlib import import_module
 from typing import Any
 
-import msgspec
 import pytest
 
 from quorum import register_type
@@ -13,15 +13,18 @@ from quorum.lowlevel import Replicated
 from quorumkit._behaviours import run_at_library_version
 
 
-class Seat(msgspec.Struct):
+@dataclass
+class Seat:
     owner: str
 
 
-class FrozenSeat(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class FrozenSeat:
     owner: str
 
 
-class Bench(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class Bench:
     owners: list[str]
 
 
@@ -55,6 +58,18 @@ def test_a_mutable_class_is_refused_at_startup(kind):
     """An edit in place would bypass the indexes and the rollback."""
     with pytest.raises(ConfigError, match="must be frozen and hash by value"):
         Replicated(hall_of(kind))
+
+
+@pytest.mark.long  # tests/library.txt has no msgspec
+def test_a_struct_of_msgspec_must_be_frozen():
+    """Its class has a `__hash__` in either case."""
+    define = import_module("msgspec").defstruct
+    mutable, frozen = define("Box", ["owner"]), define("FrozenBox", ["owner"], frozen=True)
+    for kind in (mutable, frozen):
+        register_type(kind, str, lambda box: box.owner, kind)
+    Replicated(hall_of(frozen))
+    with pytest.raises(ConfigError, match="must be frozen"):
+        Replicated(hall_of(mutable))
 
 
 @pytest.mark.parametrize("row", [Seat("eva"), Bench(["eva"]), Corner([Bench([])])])

@@ -20,6 +20,7 @@ from quorum._machine import result_codec
 from quorum._machine.state_machine import error_of
 from quorum._objects import commands, large_results
 from quorum._objects.failures import details_for_client, failure_of
+from quorum._values import changes
 from tests.quorum.calls.test_slow_calls import CONFIG, parts
 from tests.quorum.calls.test_watches import Watchers
 from tests.quorum.disk_cluster import until
@@ -142,13 +143,13 @@ def test_the_facades_copy_large_results_outside_the_loop(monkeypatch):
 
 async def test_watches_of_a_replica_compare_large_results_outside_the_loop(monkeypatch):
     """In the loop, the comparisons for all watchers would add up to one long pause."""
-    in_loop = []
+    in_loop, compare = [], changes._any_changed
 
-    def note_comparison(order, other):
+    def note_comparison(*arguments):
         in_loop.append(trio.lowlevel.in_trio_run())
-        return order.total == other.total
+        return compare(*arguments)
 
-    monkeypatch.setattr(Order, "__eq__", note_comparison)
+    monkeypatch.setattr(changes, "_any_changed", note_comparison)
     async with (
         quorum.lowlevel.open_replica("a", Shop(), **parts()[1]) as shop,
         trio.open_nursery() as tasks,
