@@ -18,6 +18,7 @@ from quorum._values.mutability import (
     IMMUTABLE_TYPES,
     is_immutable,
     is_mutable_class,
+    parts_getter,
     unshared,
 )
 from quorum._values.object_graph import field_names
@@ -34,7 +35,7 @@ class Immutable:
 
     Callers share such a result instead of receiving copies. As long as a query's result consists of
     the same objects, a server encodes it only once and a client decodes it only once. A record
-    that turns out to contain a plain list, dict or set is copied like any other result.
+    with a plain list, dict or set in a field is copied like any other result.
     """
 
     __slots__ = ()
@@ -50,25 +51,26 @@ class Immutable:
 
 
 def is_shareable(result: object) -> bool:
-    """Return whether a result is `Immutable`, and a spot check finds nothing mutable in it.
+    """Return whether a result is `Immutable`, and nothing in it contradicts that.
 
-    A full check would cost each read the time that the class is meant to save.
+    A full check would cost each read the time that the class is meant to save. So we take the
+    class's word for the items of its tuples, unless it is generic and cannot know them.
     """
-    return isinstance(result, Immutable) and _looks_immutable(result)
-
-
-def _looks_immutable(value: Any) -> bool:
-    """Check all fields of a record, but only the first item of a tuple."""
-    kind = type(value)
-    if kind is tuple:
-        return not value or isinstance(value[0], Immutable) or _looks_immutable(value[0])
-    if is_mutable_class(kind):
+    if not isinstance(result, Immutable) or is_mutable_class(type(result)):
         return False
-    for name in field_names(kind) or ():
-        part = getattr(value, name, None)
-        if type(part) not in IMMUTABLE_TYPES and not _looks_immutable(part):
+    is_generic = bool(getattr(type(result), "__parameters__", ()))
+    for part in parts_getter(type(result))(result):
+        if type(part) in IMMUTABLE_TYPES or (type(part) is tuple and not is_generic):
+            continue
+        if not (is_shareable(part) if isinstance(part, Immutable) else _is_constant(part)):
             return False
     return True
+
+
+def _is_constant(part: Any) -> bool:
+    if type(part) is tuple and all(issubclass(kind, Immutable) for kind in set(map(type, part))):
+        return not part or is_shareable(part[0])
+    return is_immutable(part)
 
 
 class LastAnswers:

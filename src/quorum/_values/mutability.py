@@ -33,7 +33,8 @@ IMMUTABLE_TYPES: Final = {*SCALARS, *NATIVE_TYPES, Decimal, date, datetime, time
 REGISTERED_ROW_CLASSES: Final[set[type]] = set()
 """The registered classes that tables hold, whose objects the application has agreed not to modify.
 
-We cannot look inside a registered class, and any other one may change although it has a hash.
+We cannot look inside a registered class, and any other one may change although it has a hash. This
+only saves copies and bytes: no command's result depends on it.
 """
 
 VALUE_BYTES: Final = 8

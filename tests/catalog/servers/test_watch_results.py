@@ -35,8 +35,8 @@ class Work(BaseRegistry):
     def open_tasks(self) -> list[Task]:
         return list(self.tasks.values())
 
-    def names(self) -> Reply[list[str]]:
-        return Reply(list(self.tasks), 1)
+    def names(self) -> Reply[tuple[int, list[str]]]:
+        return Reply((len(self.tasks), list(self.tasks)), 1)
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ async def test_cached_reads_do_not_share_a_mutable_value(autojump_clock, cluster
     """One watch serves all of them."""
     for _ in range(3):
         reply = await cluster.nodes[name].query(ReadOptions(max_age=60), Work.names)
-        assert "c" == reply.value.pop()
+        assert "c" == reply.value[1].pop()
 
 
 @pytest.mark.long

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
+import quorum
 from catalog._callers import Caller
 from catalog.limits import VALUE_BYTES_MAX
 
@@ -64,7 +65,7 @@ class FencingToken:
 
 
 @frozen
-class KeyValue:
+class KeyValue(quorum.Immutable):
     """A key with its value and its holder."""
 
     key: str
