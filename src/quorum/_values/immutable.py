@@ -18,6 +18,7 @@ from quorum._values.mutability import (
     IMMUTABLE_TYPES,
     is_immutable,
     is_mutable_class,
+    mutable_parts,
     parts_getter,
     unshared,
 )
@@ -68,9 +69,10 @@ def is_shareable(result: object) -> bool:
 
 
 def _is_constant(part: Any) -> bool:
+    """Like `is_immutable`, but of the `Immutable` rows inside, check only the first."""
     if type(part) is tuple and all(issubclass(kind, Immutable) for kind in set(map(type, part))):
         return not part or is_shareable(part[0])
-    return is_immutable(part)
+    return next(mutable_parts(part, trusted=(Immutable,)), None) is None
 
 
 class LastAnswers:

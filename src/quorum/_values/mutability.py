@@ -46,12 +46,15 @@ def is_immutable(value: Any) -> bool:
     return next(mutable_parts(value), None) is None
 
 
-def mutable_parts(root: Any) -> Iterator[Any]:
-    """Yield the outermost parts of a value that can change in place, or the value itself."""
+def mutable_parts(root: Any, trusted: tuple[type, ...] = ()) -> Iterator[Any]:
+    """Yield the outermost parts of a value that can change in place, or the value itself.
+
+    The instances of `trusted` classes are skipped.
+    """
     waiting = [root]
     for value in waiting:  # the list grows meanwhile
         kind = type(value)
-        if kind in IMMUTABLE_TYPES:
+        if kind in IMMUTABLE_TYPES or issubclass(kind, trusted):
             continue
         if kind in CUSTOM_TYPES:
             if not (kind in REGISTERED_ROW_CLASSES and hashes_by_value(value)):
