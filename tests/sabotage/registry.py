@@ -306,7 +306,7 @@ def copy_keeps_an_old_value(patch: pytest.MonkeyPatch) -> None:
 
     async def sabotaged(results: Any) -> Any:
         before, reply = results._last, await step(results)
-        return evolve(reply, value=before[0].value) if before else reply
+        return evolve(reply, value=before._result.value) if before else reply
 
     patch.setattr(Results, "__anext__", sabotaged)
 
