@@ -167,6 +167,11 @@ class Indeterminate(ProposalError):
 CHOOSE_A_STATE = (
     "If no server with the right state is left, choose one with `quorum accept DIRECTORY`"
 )
+TWO_VOTERS = (
+    "Two voters fail more often than one, because the cluster stops when either of them does. "
+    "Add a third server"
+)
+
 END_A_TIE = (
     "No state has a majority, so none is replaced. Start the servers that are down. If that does "
     "not decide it, choose the state of one server with `quorum accept DIRECTORY`"

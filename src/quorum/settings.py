@@ -38,6 +38,7 @@ from quorum._core.log import Log
 from quorum._core.messages import Members, NodeId, check_name
 from quorum._remote.joining import Joiner, check_seeds
 from quorum._trio.server import Server
+from quorum._variables import PREFIX, TABLES
 from quorum.errors import ConfigError
 from quorum.net._addresses import is_local
 from quorum.net._tcp import TcpLinks
@@ -61,15 +62,9 @@ from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
 
 __all__ = ["Parts", "Settings", "load_settings"]
 
-PREFIX: Final = "QUORUM_"
-"""The prefix of the environment variables."""
-
 ONLY_NAME: Final = "n1"
 ONLY_ADDRESS: Final = "127.0.0.1:0"
 """The name and the default address of a server that is a cluster by itself. Port 0 is any."""
-
-TABLES: Final[Mapping[str, Any]] = {"raft": Config, "tls": Tls}
-"""The class for each table of the file."""
 
 
 class Parts(TypedDict):

@@ -43,3 +43,17 @@ def short_collections() -> Iterator[None]:
         yield
     finally:
         gc.callbacks.remove(on_collection)
+
+
+@contextmanager
+def importing() -> Iterator[None]:
+    """Collect nothing within the block, and then freeze all objects, which also shortens the exit.
+
+    Modules live as long as the process, so a collection during imports frees almost nothing.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -28,7 +28,7 @@ from typing import Any, Final
 import trio
 from attrs import define, field, frozen
 
-from quorum.settings import PREFIX
+from quorum._variables import PREFIX
 from quorumkit._net.ports import free_ports
 from quorumkit._system import NEW_PROCESS_GROUP
 from quorumkit._tasks.nursery import background_tasks

@@ -5,40 +5,30 @@ from __future__ import annotations
 import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Sequence
-from contextlib import suppress
-from importlib.metadata import version
+from contextlib import nullcontext, suppress
+from importlib import import_module
 from typing import Final
 
-from quorum._cli import (
-    accept,
-    backup,
-    bench,
-    init,
-    inspect,
-    jobs,
-    members,
-    recover,
-    secret,
-    serve,
-    show,
-    status,
-)
+from quorumkit._collector import importing
 
 COMMANDS: Final = {
-    "serve": (serve, "run a server of a replicated class"),
-    "secret": (secret, "print a new shared secret for authentication and encryption"),
-    "init": (init, "prepare a data directory to bootstrap a new cluster"),
-    "bench": (bench, "measure the throughput and latency of a replicated class"),
-    "status": (status, "show the members, the leader, their releases and their readiness"),
-    "show": (show, "print the replicated object, or one field, as JSON"),
-    "members": (members, "show and change the members, transfer leadership, or upgrade"),
-    "jobs": (jobs, "show the scheduled jobs, run one now, or end a run"),
-    "backup": (backup, "save a backup of a running cluster, or restore one"),
-    "inspect": (inspect, "describe a data directory"),
-    "accept": (accept, "declare a server's state authoritative, when an error tells you to"),
-    "recover": (recover, "create a new cluster from one survivor after permanent quorum loss"),
+    "serve": "run a server of a replicated class",
+    "secret": "print a new shared secret for authentication and encryption",
+    "init": "prepare a data directory to bootstrap a new cluster",
+    "bench": "measure the throughput and latency of a replicated class",
+    "status": "show the members, the leader, their releases and their readiness",
+    "show": "print the replicated object, or one field, as JSON",
+    "members": "show and change the members, transfer leadership, or upgrade",
+    "jobs": "show the scheduled jobs, run one now, or end a run",
+    "backup": "save a backup of a running cluster, or restore one",
+    "inspect": "describe a data directory",
+    "accept": "declare a server's state authoritative, when an error tells you to",
+    "recover": "create a new cluster from one survivor after permanent quorum loss",
 }
-"""Each module has the functions `add_arguments` and `run`. Its docstring is the command's help."""
+"""Each command has a module of the same name, with the functions `add_arguments` and `run`.
+
+The module's docstring is the command's help. Only the module of the command that runs is imported.
+"""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -48,22 +38,26 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--version", dest="show_version", action="store_true", help="show the version"
     )
     commands = parser.add_subparsers(title="commands", dest="command", metavar="COMMAND")
-    for name, (module, summary) in COMMANDS.items():
+    words = sys.argv[1:] if arguments is None else arguments
+    chosen = next((word for word in words if word in COMMANDS), None)
+    for name, summary in COMMANDS.items():
         command = commands.add_parser(
-            name,
-            help=summary,
-            description=module.__doc__,
-            formatter_class=RawDescriptionHelpFormatter,
+            name, help=summary, formatter_class=RawDescriptionHelpFormatter
         )
-        module.add_arguments(command)
+        if name == chosen:
+            with importing() if arguments is None else nullcontext():  # only in our own process
+                module = import_module(f"quorum._cli.{name}")
+            command.description = module.__doc__
+            module.add_arguments(command)
     options = parser.parse_args(arguments)
     if options.show_version:
+        from importlib.metadata import version  # noqa: PLC0415 - it is slow to import
+
         sys.stdout.write(f"quorum (quorumkit) {version('quorumkit')}\n")
         return 0
     if options.command is None:
         parser.print_help()
         return 2
-    module, _ = COMMANDS[options.command]
     try:
         exit_status: int = module.run(options)
         sys.stdout.flush()

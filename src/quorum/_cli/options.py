@@ -8,10 +8,11 @@ from contextlib import asynccontextmanager
 from os.path import isdir
 from pathlib import Path
 
-from quorum._remote.client import TIMEOUT, Client, connect
+import quorum
+from quorum._remote.protocol import TIMEOUT
+from quorum._variables import PREFIX, TABLES
 from quorum.errors import ConfigError
 from quorum.net._tls import BaseTls, Tls, choose_tls
-from quorum.settings import PREFIX, TABLES
 from quorumkit._settings import from_table, read
 
 
@@ -35,10 +36,11 @@ def add_client(parser: ArgumentParser) -> None:
 
 
 @asynccontextmanager
-async def open_client(options: Namespace) -> AsyncIterator[Client]:
+async def open_client(options: Namespace) -> AsyncIterator[quorum.Client]:
     """Connect to the servers as the options say."""
     token = _read_token(options.token_file) if options.token_file else ""
-    async with connect(options.servers, tls=tls_of(options), timeout=options.timeout) as client:
+    tls = tls_of(options)
+    async with quorum.connect(options.servers, tls=tls, timeout=options.timeout) as client:
         yield client.with_token(token)
 
 

@@ -26,13 +26,12 @@ from typing import Final
 import trio
 
 from quorum._cli.options import add_servers, tls_of
-from quorum._core.extensions.redundancy import TWO_VOTERS
 from quorum._core.messages import Members, NodeId
 from quorum._remote.core.cluster import KnownCluster
 from quorum._remote.core.connection import Greeting
 from quorum._remote.greetings import Answers, greet_all
 from quorum._remote.protocol import NO_RELEASE
-from quorum.errors import QuorumError, Unavailable
+from quorum.errors import TWO_VOTERS, QuorumError, Unavailable
 from quorumkit._library_status import describe_library_version
 from quorumkit._net.addresses import address_list, format_address
 

@@ -186,7 +186,8 @@ class Raft:
             state.out.append(Restore(log.mark))
         identity.note_cluster(state)
         state.restart_election_timer()
-        if config.campaign_at_start:  # a short, but still random, wait avoids split votes
+        # A short, but still random, wait avoids split votes. A sole voter can disturb nobody.
+        if config.campaign_at_start or log.members.voters == (id,):
             state.election_deadline = now + (state.election_deadline - now) / 20
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:

@@ -49,7 +49,7 @@ from quorum._remote.drivers.on_trio import TrioDriver, open_driver
 from quorum._remote.greetings import ask_greeting
 from quorum._remote.last_reads import ROWS_MIN, LastRead, LastReads
 from quorum._remote.methods import describe, describe_query
-from quorum._remote.protocol import AGE, UNCHANGED, WITH_BASE
+from quorum._remote.protocol import AGE, TIMEOUT, UNCHANGED, WITH_BASE
 from quorum._trio.backup_file import write_backup
 from quorum._values.immutable import Immutable, LastAnswers
 from quorum.codec import unpack_mark
@@ -77,8 +77,6 @@ if TYPE_CHECKING:  # with the default, a client that was not given its class tak
 else:
     S = TypeVar("S")
 
-TIMEOUT: Final = 15.0
-"""The default timeout of a call in seconds."""
 
 READY_SECONDS: Final = 2.0
 """A server that does not answer `is_ready` within this time counts as not ready."""

@@ -52,6 +52,7 @@ def implied_hints(kind: Any) -> dict[str, Any]:
     return {}
 
 
+@per_type
 def _final_hints(kind: Any) -> dict[str, Any]:
     """Return the types of the fields with a bare `Final`, which are those of their defaults."""
     found = {}
@@ -64,6 +65,7 @@ def _final_hints(kind: Any) -> dict[str, Any]:
     return found
 
 
+@per_type
 def _inherited_hints(kind: Any) -> dict[str, Any]:
     """Return the generic fields of a class with generic bases, in terms of its own variables."""
     bases = dict(_generic_bases(kind, {}))
@@ -153,6 +155,7 @@ def has_overrides(kind: Any) -> bool:
     return False
 
 
+@per_type
 def only_stores_fields(kind: Any) -> bool:
     """Return True if making a record runs none of the application's code, and sets each field."""
     hooks = (

@@ -11,15 +11,10 @@ from quorum._core.extensions import versions
 from quorum._core.messages import NodeId
 from quorum._core.progress import Mode, Progress
 from quorum._core.state import State
-from quorum.errors import END_A_TIE
+from quorum.errors import END_A_TIE, TWO_VOTERS
 
 REVIEW_SECONDS = 10.0
 """The time that a member has to catch up. An ordinary restart takes less."""
-
-TWO_VOTERS = (
-    "Two voters fail more often than one, because the cluster stops when either of them does. "
-    "Add a third server"
-)
 
 
 def review_if_due(state: State) -> None:

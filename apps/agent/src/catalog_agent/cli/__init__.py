@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from io import FileIO
 
 from catalog_agent.cli.app import run
+from catalog_agent.cli.memory import tune_collector
 from catalog_agent.exit_status import FAILED, Failure
 from catalog_agent.system import use_utf8_streams
 from quorumkit import first_error
@@ -24,6 +25,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; return its exit status (see `catalog_agent.exit_status`)."""
     use_utf8_streams()
     _buffer_output()
+    if arguments is None:  # only in our own process
+        tune_collector()
     try:
         return run(sys.argv[1:] if arguments is None else arguments)
     except Failure as failure:

@@ -5,14 +5,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Sequence
 from functools import partial
-from importlib.metadata import version
 from typing import Any, Final
 
 import trio
 from cyclopts import App, CycloptsError, Group, Parameter
 
 from catalog import CatalogError, NoLeader
-from catalog_agent.cli.lock import with_delimiter
 from catalog_agent.exit_status import DONE, USAGE, Failure, sentence
 from quorumkit import first_error, reason_of
 
@@ -74,6 +72,8 @@ the imported Consul lacks; 129, 130, 143 interrupted (SIGHUP, SIGINT, SIGTERM).
 def run(words: Sequence[str]) -> int:
     """Run a command line; return its exit status, or raise `Failure`."""
     if words[:1] == ["lock"]:
+        from catalog_agent.cli.lock import with_delimiter  # noqa: PLC0415 - see `COMMANDS`
+
         words = with_delimiter(words)
     app = build_app(*words[:1])
     names, apps, rest = app.parse_commands(list(words))
@@ -120,6 +120,8 @@ def build_app(command: str = "") -> App:
 
 def version_line() -> str:
     """Return the name and version of this program."""
+    from importlib.metadata import version  # noqa: PLC0415 - it is slow to import
+
     return f"catalog (quorumkit) {version('quorumkit-agent')}"
 
 

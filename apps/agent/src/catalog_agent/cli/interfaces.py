@@ -13,7 +13,6 @@ from catalog import AccessConfig, StartError
 from catalog.lowlevel import if_reachable
 from catalog_agent.addresses import UNIX
 from catalog_agent.cli.config_file import Settings
-from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.token import for_dns
 from catalog_agent.exit_status import NO_START, Failure, sentence
 from catalog_agent.http.app import build_app
@@ -83,6 +82,8 @@ async def _start_http(
 async def _start_dns(
     agent: catalog.Agent, bind: str, settings: Settings, nursery: trio.Nursery
 ) -> tuple[str, int]:
+    from catalog_agent.dns.server import serve_dns  # noqa: PLC0415 - only with --dns
+
     serve = partial(
         serve_dns, datacenter=settings.config.datacenter, settings=settings.dns_settings
     )

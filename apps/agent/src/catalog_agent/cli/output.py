@@ -12,8 +12,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from attrs import frozen
-from rich.console import Console
-from rich.text import Text
 
 GAP = "  "
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -87,6 +85,9 @@ def say_coloured(lines: Iterable[str]) -> None:
         for line in [first, *rest]:
             say(line)
         return
+    from rich.console import Console  # noqa: PLC0415 - scripts and agents do not need it
+    from rich.text import Text  # noqa: PLC0415
+
     console = Console(highlight=False, soft_wrap=True)
     console.print(Text(first, style="bold"))
     for line in rest:
