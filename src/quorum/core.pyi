@@ -17,6 +17,7 @@ from quorum._core.events import Compacted as Compacted
 from quorum._core.events import Digested as Digested
 from quorum._core.events import EntriesApplied as EntriesApplied
 from quorum._core.events import Event as Event
+from quorum._core.events import LocalPause as LocalPause
 from quorum._core.events import MembersProposed as MembersProposed
 from quorum._core.events import NotCompacted as NotCompacted
 from quorum._core.events import PartReceived as PartReceived

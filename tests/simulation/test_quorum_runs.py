@@ -38,7 +38,7 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
         assert total.faults[fault], fault
     events = ("election", "step-down", "truncation", "joint configuration", "disk replaced")
     quieter = ("snapshot taken", "active snapshot", "learner promoted", "read under a lease")
-    for event in (*events, *quieter):
+    for event in (*events, *quieter, "pause reported", "snapshot cheaper than the tail"):
         assert total.events[event], event
     assert total.commits > 1000
     for what in ("repeated", "repeated although answered", "session ended"):

@@ -99,6 +99,11 @@ class DurabilityGate:
                 self.held.append(pair)
         return free
 
+    def postpone(self, seconds: float) -> None:
+        """Do not count this time against the pending writes."""
+        for write in self._writes:
+            write.since += seconds
+
     def stalled_since(self) -> float:
         """Return the start time of the oldest pending write; `inf` if there is none."""
         return self._writes[0].since if self._writes else inf

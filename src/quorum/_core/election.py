@@ -57,6 +57,18 @@ def on_peer_stopped(state: State, peer: NodeId) -> None:
         state.election_deadline = min(state.election_deadline, soon)
 
 
+def on_local_pause(state: State, seconds: float) -> None:
+    """Postpone the timeouts for the peers and the disk, as etcd does by dropping missed ticks.
+
+    All servers apply the same entries, so they tend to pause together. Leases keep to real time.
+    """
+    state.election_deadline += seconds
+    state.heard = min(state.heard + seconds, state.now)
+    for peer in state.peers.values():
+        peer.contact = min(peer.contact + seconds, state.now)
+    state.gate.postpone(seconds)
+
+
 def campaign(state: State, *, pre_vote: bool, disrupt: bool = False) -> None:
     """Ask every voter for its vote, or (PreVote) whether it would give it."""
     state.predecessor = state.leader if disrupt else None

@@ -74,6 +74,17 @@ class PeerStopped:
 
 
 @frozen
+class LocalPause:
+    """This server could not run for a while, for example during a garbage collection.
+
+    It has sent and read nothing meanwhile, so the time does not count as silence of its peers.
+    Report it before the other events of the first step after the pause.
+    """
+
+    seconds: float
+
+
+@frozen
 class SearchEnded:
     """The driver's search for an existing cluster found either `peer`'s cluster or none."""
 
@@ -194,6 +205,8 @@ class Compacted:
     mark: SnapshotMark
     keep_tail: bool = True
     """False if the disk is full, in which case no entries before the snapshot are retained."""
+    tail_start: Index = 0
+    """The oldest entry worth retaining: restoring the snapshot is cheaper than replaying more."""
 
 
 @frozen
@@ -253,6 +266,7 @@ class StateAccepted:
 Event: TypeAlias = (
     Received
     | PeerStopped
+    | LocalPause
     | SearchEnded
     | PartReceived
     | Persisted

@@ -43,6 +43,7 @@ from quorum._core.events import (
     Digested,
     EntriesApplied,
     Event,
+    LocalPause,
     MembersProposed,
     NotCompacted,
     PartReceived,
@@ -312,7 +313,7 @@ class Raft:
             case Compacted() if event.mark.index > state.applying:
                 raise self._not_given(event)
             case Compacted():
-                snapshots.on_compacted(state, event.mark, keep_tail=event.keep_tail)
+                snapshots.on_compacted(state, event)
             case NotCompacted():
                 snapshots.on_not_compacted(state, event.mark)
             case SnapshotRequested():
@@ -320,6 +321,8 @@ class Raft:
                 snapshots.take_if_due(state)
             case PeerStopped():
                 election.on_peer_stopped(state, event.peer)
+            case LocalPause():
+                election.on_local_pause(state, event.seconds)
             case SearchEnded():
                 identity.on_search_ended(state, event)
             case PartReceived():

@@ -2,7 +2,9 @@
 
 A server takes a snapshot when it has applied enough bytes since the last one, or when its driver
 asks for one, for example because replaying the log would take long. When the snapshot is durable,
-the core drops the log before it, except for a tail for slightly lagging followers.
+the core drops the log before it, except for a tail for slightly lagging followers. The tail
+contains only entries that are cheaper to replay than the snapshot is to restore. So the leader,
+which sends entries whenever it has them, sends whichever is cheaper.
 
 A snapshot from the leader is complete and durable on this server's disk before the core learns of
 it. It replaces the log and the state, unless this server already has all the entries that it
@@ -13,7 +15,7 @@ from __future__ import annotations
 
 from quorum._config import catch_up_bytes_max
 from quorum._core.effects import Restore, Snapshot, Trim
-from quorum._core.events import SnapshotArrived, SnapshotSent
+from quorum._core.events import Compacted, SnapshotArrived, SnapshotSent
 from quorum._core.extensions import readiness, repair
 from quorum._core.extensions.backlog import ENTRY_BYTES
 from quorum._core.messages import Index, InstallSnapshot, Members, NodeId, SnapshotMark
@@ -71,20 +73,37 @@ def turn_of(server: NodeId, members: Members) -> int:
     return members.everyone.index(server) if server in members.everyone else 0
 
 
+def tail_length(state: State, start: Index, stop: Index) -> int:
+    """Return how many entries before `stop` to keep, if those from `start` on are cheap to replay.
+
+    A follower that is receiving entries continues to get them, even if a snapshot is cheaper,
+    because it would not be ready while it installs one.
+    """
+    log, config = state.log, state.config
+    for peer in state.peers.values():
+        if peer.mode is Mode.REPLICATE and state.now - peer.contact < config.election_timeout:
+            start = min(start, peer.match + 1)
+    length = min(config.tail_entries, stop - log.first, max(0, stop - start))
+    while log.size(stop - length, stop) > config.snapshot_bytes:
+        length //= 2
+    return length
+
+
 def entries_needed(state: State, stop: Index, tail: int) -> int:
     """Return how many entries before `stop` to keep: the tail, or more for a follower.
 
     A follower that receives a snapshot needs all entries after it. If those entries were dropped
     meanwhile, the follower would need the next snapshot too, and under load it would never catch
-    up. A follower that `thrift` has deferred needs the entries that were held back.
+    up. A follower that `thrift` has deferred needs the entries that were held back, unless it has
+    stopped answering.
     """
     log, config, keep = state.log, state.config, tail
-    since = state.now - CATCH_UP_TIMEOUTS * config.election_timeout
     for name, peer in state.peers.items():
         if peer.mode is Mode.REPLICATE and peer.match + 1 >= stop - tail:
             peer.snapshot = 0
         start = max(peer.snapshot, peer.match) + 1
         will_need = peer.snapshot or name not in state.recipients
+        since = state.now - (CATCH_UP_TIMEOUTS if peer.snapshot else 1) * config.election_timeout
         if will_need and peer.contact > since and log.first <= start < stop:
             size = log.size(start, stop) + ENTRY_BYTES * (stop - start)
             if size <= catch_up_bytes_max(config):
@@ -98,19 +117,17 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
     return keep
 
 
-def on_compacted(state: State, mark: SnapshotMark, *, keep_tail: bool) -> None:
+def on_compacted(state: State, event: Compacted) -> None:
     """Our snapshot is durable: "discard the log up through lastIncludedIndex", but for a tail."""
     state.snapshotting = False
-    log, config = state.log, state.config
-    if not keep_tail and mark.index >= log.mark.index:
+    log, mark = state.log, event.mark
+    if not event.keep_tail and mark.index >= log.mark.index:
         log.compact(mark, 0)
         state.out.append(Trim(mark, log.first, log.base_term))
     elif mark.index > log.mark.index:  # else a newer snapshot of the leader was installed meanwhile
         stop = mark.index + 1
-        keep = min(config.tail_entries, stop - log.first)
-        while log.size(stop - keep, stop) > config.snapshot_bytes:
-            keep //= 2
-        log.compact(mark, entries_needed(state, stop, keep))
+        tail = tail_length(state, event.tail_start, stop)
+        log.compact(mark, entries_needed(state, stop, tail))
         state.out.append(Trim(mark, log.first, log.base_term))
     take_if_due(state)
 

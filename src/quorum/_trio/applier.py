@@ -20,6 +20,7 @@ from contextvars import Context
 from functools import partial
 from itertools import accumulate, count
 from logging import WARNING
+from math import inf
 from time import perf_counter
 from typing import Any, NamedTuple, TypeAlias
 
@@ -51,6 +52,9 @@ Order: TypeAlias = Apply | Restore | Snapshot
 
 SLOW_SECONDS = 0.1
 """If a run of commands takes longer, a warning is logged, because it delays heartbeats."""
+
+SLOW_WARNING_SECONDS = 60.0
+"""The minimum interval between two such warnings."""
 
 SLICE_ENTRIES_MAX = 1024
 SLICE_BYTES_MAX = 128 * 1024
@@ -100,6 +104,7 @@ class Applier:
         recorder: Recorder | None = None,
         wait_durable: Callable[[SnapshotMark], Awaitable[None]] | None = None,
         on_unreadable_call: Callable[[UnreadableCall], None] = _reraise,
+        is_caught_up: Callable[[], bool] = lambda: False,
     ) -> None:
         self.index: Index = 0
         """The state machine has applied all entries up to this one."""
@@ -112,6 +117,7 @@ class Applier:
         self._is_threaded = host.thread is not None
         self._gathering: trio.CancelScope | None = None
         self._wait_durable, self._on_unreadable_call = wait_durable, on_unreadable_call
+        self._is_caught_up, self._next_warning = is_caught_up, -inf
         self.version = 1
         """The active version of the state machine (`StateMachine.version`) at `index`."""
         self._storage = storage
@@ -350,7 +356,7 @@ class Applier:
     def _report(self, entries: Entries, results: Sequence[Any]) -> None:
         """Record that these entries are applied, and give the results to the waiting callers."""
         self.index, self.is_settled = entries.last, True
-        self._snapshots.schedule.applied(len(results), self._seconds)
+        self._snapshots.schedule.applied(entries.last, len(results), self._seconds)
         self._seconds = 0.0
         if self._digests is not None:
             self._digests.applied(entries, results)
@@ -427,18 +433,26 @@ class Applier:
         self._seconds += self._clock.current_time() - began_by_trio
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS and not self._is_threaded:
-            log_event(
-                WARNING,
-                "slow_apply",
-                "the state machine took %(seconds).1f s for entries %(first)d to %(last)d, "
-                "and this server did nothing else meanwhile, heartbeats "
-                "included: do slow work before a command is proposed, or give the machine a "
-                "thread (see StateMachine.in_thread)",
-                seconds=seconds,
-                first=run.first,
-                last=run.last,
-            )
+            self._warn_of_slow_run(run, seconds)
         return results
+
+    def _warn_of_slow_run(self, run: Entries, seconds: float) -> None:
+        """Stay silent during a catch-up, whose runs are long even if each command is quick."""
+        now = self._clock.current_time()
+        if now < self._next_warning or not self._is_caught_up():
+            return
+        self._next_warning = now + SLOW_WARNING_SECONDS
+        log_event(
+            WARNING,
+            "slow_apply",
+            "the state machine took %(seconds).1f s for entries %(first)d to %(last)d, "
+            "and this server did nothing else meanwhile, heartbeats "
+            "included: do slow work before a command is proposed, or give the machine a "
+            "thread (see StateMachine.in_thread)",
+            seconds=seconds,
+            first=run.first,
+            last=run.last,
+        )
 
     async def _resume_version(self, mark: SnapshotMark) -> None:
         if mark.version != self.version:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from logging import ERROR, INFO, WARNING
+from math import inf
 from typing import Any, assert_never
 
 import trio
@@ -33,6 +34,7 @@ from quorum._core.effects import (
 )
 from quorum._core.events import (
     Event,
+    LocalPause,
     PartReceived,
     PeerStopped,
     Received,
@@ -85,6 +87,9 @@ SEARCH_TIMEOUTS = 3
 
 A leader calls it at each heartbeat, and a voter without a leader within two election timeouts.
 """
+
+STEPS_PER_TIMEOUT = 4
+"""The core steps at least this often in an election timeout, so that a late step shows a pause."""
 
 ORDER_TIMEOUTS = 6
 """Election timeouts for which a server that has caught up expects the leader to order a digest.
@@ -141,6 +146,8 @@ class Loop:
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._now = trio.lowlevel.current_clock().current_time
         self._last_behind = self._now()
+        self._step_due = inf
+        """If the next step comes later than this, the delay was a pause of this server."""
         self._last_leader: NodeId | None = None
         self.full_disk = FullDisk(
             core, self.applier, self.snapshots, self.inbox, config, refuses=host.directory is None
@@ -185,6 +192,7 @@ class Loop:
             recorder=self.recorder,
             wait_durable=self._wait_durable,
             on_unreadable_call=self.on_unreadable_call,
+            is_caught_up=lambda: self.core.statistics().caught_up,
         )
 
     def try_snapshots(self, digest_with_trial: Callable[[Any], SnapshotData]) -> None:
@@ -348,6 +356,9 @@ class Loop:
         orders: list[Order] = []
         while True:
             now = self._now()
+            if now > self._step_due:
+                events = (LocalPause(now - self._step_due), *events)
+            self._step_due = now + self.config.election_timeout / STEPS_PER_TIMEOUT
             effects = self.core.step(events, now=now)
             self.lease_reads.stepped()  # before an acknowledgement or a commit leaves this server
             self.counters.steps += 1
@@ -356,7 +367,7 @@ class Loop:
                 events, orders = self._run_machine(orders), []
             if not events:
                 break
-        self.inbox.set_alarm(min(self.core.deadline, self.pending.deadline), now)
+        self.inbox.set_alarm(min(self.core.deadline, self.pending.deadline, self._step_due), now)
         self._idle = True
 
     def _perform(self, effects: Sequence[Effect], orders: list[Order]) -> Sequence[Event]:

@@ -128,6 +128,16 @@ class MachineHost:
             return config
         return evolve(config, snapshot_bytes=ON_DISK_SNAPSHOT_BYTES)
 
+    def bytes_on_disk(self) -> int:
+        """Return the size of an on-disk state machine's files. Call this in its thread."""
+        assert self.directory is not None
+        size = 0
+        for folder, _, names in os.walk(self.directory):
+            for name in names:
+                with suppress(OSError):  # a temporary file may be gone by now
+                    size += Path(folder, name).stat().st_size
+        return size
+
     def mark_in(self, found: Recovered) -> SnapshotMark | None:
         """Return the mark of the last entry that an on-disk state machine has applied.
 

@@ -275,7 +275,7 @@ class Server:
     async def take_snapshot(self, *, keep_tail: bool = True) -> Index:
         """Take a snapshot at the last locally applied entry, and return that entry's index.
 
-        The log before that entry is deleted, so this server restarts quickly afterwards. The last
+        The log before that entry is deleted, so this server restarts quickly afterwards. Up to
         `Config.tail_entries` entries are kept for lagging followers, unless `keep_tail` is false.
         Raises `SnapshotFailed` if the state cannot be saved, and `Stopped` if the server has
         stopped.

@@ -11,6 +11,7 @@ For an on-disk state machine a checkpoint is saved instead (see `quorum._trio.ma
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
 from logging import ERROR, WARNING
 from math import inf
@@ -82,6 +83,8 @@ class SnapshotTaker:
         self._inbox = inbox
         self._counters = counters
         self.schedule = SnapshotSchedule(inbox, turn)
+        self._bytes_on_disk = 0
+        """The size of an on-disk state at its last checkpoint."""
         self._closed = False
         self.why_not_saved = ""
         """See `Statistics.why_not_saved`."""
@@ -150,6 +153,7 @@ class SnapshotTaker:
     def _sync(self, mark: SnapshotMark) -> None:
         self.disk_work = DiskWork(CHECKPOINT_BYTES)
         self._host.sync(mark.index)
+        self._bytes_on_disk = self._host.bytes_on_disk()
 
     def _take_inline(self) -> SnapshotData:
         began = perf_counter()
@@ -196,7 +200,7 @@ class SnapshotTaker:
 
     async def _save(self, mark: SnapshotMark, data: SnapshotData) -> None:
         try:
-            await self._write(mark, data)
+            size = await self._write(mark, data)
         except _Abandoned:
             return
         except ChildLost as error:
@@ -213,25 +217,27 @@ class SnapshotTaker:
         self._pause, self._retry_at, self.why_not_saved = RETRY_SECONDS_MIN, -inf, ""
         self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
-        is_full = self._storage.is_full
-        self._inbox.put(Compacted(mark, keep_tail=self.drop_through is None and not is_full))
+        keep_tail = self.drop_through is None and not self._storage.is_full
+        self._inbox.put(Compacted(mark, keep_tail, self.schedule.choose_tail(mark.index, size)))
         if mark.index >= (self.drop_through or 0):
             self.drop_through = None
         while self._served:
             self._served.pop().settle(mark.index)
 
-    async def _write(self, mark: SnapshotMark, data: SnapshotData) -> None:
+    async def _write(self, mark: SnapshotMark, data: SnapshotData) -> int:
+        """Save a snapshot, and return about how many bytes a follower would receive for it."""
         self.disk_work = DiskWork(len(data) if isinstance(data, bytes) else 0)
         try:
             await self._storage.save_snapshot(mark, data)
-            await self._read_back(mark)
+            return await self._read_back(mark) + self._bytes_on_disk
         finally:
             self.disk_work = None
 
-    async def _read_back(self, mark: SnapshotMark) -> None:
-        """Check the saved snapshot before it replaces the log."""
+    async def _read_back(self, mark: SnapshotMark) -> int:
+        """Check the saved snapshot before it replaces the log, and return its size."""
         try:
-            (await self._storage.open_snapshot(mark)).close()
+            with closing(await self._storage.open_snapshot(mark)) as snapshot:
+                return snapshot.size
         except StorageError as error:
             raise SnapshotFailed(
                 f"the snapshot at index {mark.index} cannot be read back, so the log is kept: "

@@ -427,3 +427,31 @@ def test_a_follower_waits_for_no_snapshot_if_the_log_has_what_it_needs(make_grou
     group.pass_time(0.2)
 
     assert group.applied["c"] == group.applied["a"]
+
+
+def compact_without_cheap_entries(group):
+    """Return the number of entries that `a` retains before a new snapshot."""
+    index = group.nodes["a"].statistics().applied
+    group.step("a", Compacted(group.nodes["a"].mark_at(index), tail_start=index + 1))
+    return index + 1 - group.nodes["a"].statistics().first_index
+
+
+def test_expensive_entries_are_kept_for_a_follower_that_is_receiving_them(make_group):
+    """A snapshot would interrupt its service."""
+    group = make_group()
+    group.elect("a")
+    group.slow_disks.add("c")
+    fill(group, "a", 5)
+
+    assert 5 == compact_without_cheap_entries(group)
+
+
+def test_expensive_entries_are_not_kept_for_a_silent_follower(make_group):
+    """A busy leader has deferred that follower, but not because it is merely slow."""
+    group = make_group(config=tuned(Config(), thrifty_after=1))
+    group.elect("a")
+    del group.nodes["c"]
+    group.pass_time(1)
+    fill(group, "a", 20)
+
+    assert 0 == compact_without_cheap_entries(group)
