@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import platform
 import statistics
 import sys
+import sysconfig
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -31,14 +33,36 @@ def spread(samples: Iterable[float]) -> str:
     return f"{middle} ({number(ordered[0])} to {number(ordered[-1])})"
 
 
+def interval(ratios: Sequence[float]) -> str:
+    """Format the 95% confidence interval of the geometric mean of paired ratios (Student's t)."""
+    if len(ratios) == 1:
+        return ""
+    logs, freedom = list(map(math.log, ratios)), len(ratios) - 1
+    t = {1: 12.7, 2: 4.3, 3: 3.18, 4: 2.78}.get(freedom, 1.96 + 3 / freedom)  # within 1 %
+    middle, margin = statistics.mean(logs), t * statistics.stdev(logs) / math.sqrt(len(logs))
+    return f"{number(math.exp(middle - margin))} to {number(math.exp(middle + margin))}"
+
+
 def machine() -> str:
     """Describe this machine in one line."""
     processors = Path("/proc/cpuinfo")
     lines = processors.read_text().splitlines() if processors.exists() else []
     models = (line.partition(":")[2].strip() for line in lines if line.startswith("model name"))
     model = next(models, platform.machine())
-    python = f"{platform.python_implementation()} {platform.python_version()}"
-    return f"{os.cpu_count()} x {model}, {platform.system()} {platform.release()}, {python}"
+    return f"{os.cpu_count()} x {model}, {platform.system()} {platform.release()}, {interpreter()}"
+
+
+def interpreter() -> str:
+    """Describe this Python and its build, which can change our speed by a sixth."""
+    options = str(sysconfig.get_config_var("CONFIG_ARGS"))
+    build = [platform.python_compiler()]
+    if sys.base_prefix == "/usr":  # Debian optimizes its build, but records other options
+        build.append("the distribution's build")
+    else:
+        build.append("with PGO" if "--enable-optimizations" in options else "no PGO recorded")
+    if "--disable-gil" in options:
+        build.append("free-threaded")
+    return f"{platform.python_implementation()} {platform.python_version()} ({', '.join(build)})"
 
 
 def parser_for(doc: str | None, *, plot: bool = False) -> argparse.ArgumentParser:

@@ -1,4 +1,4 @@
-"""A node program for etcd with an asyncio client. Needs `aetcd`, and `etcd` on the PATH.
+"""A node program for etcd with an asyncio client. Needs `aetcd` and an etcd server.
 
 Each node starts an etcd server with default settings and connects to it. The callers therefore talk
 directly to the leader, from a separate process. With `--connect`, the node is only a client. Reads
@@ -10,11 +10,15 @@ from __future__ import annotations
 import argparse
 import asyncio
 import subprocess
-from contextlib import suppress
+from contextlib import closing, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection
 from itertools import cycle
+from time import perf_counter, sleep
 
 import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
 
+from benchmarks.peers.etcd_server import find_etcd
 from benchmarks.raft.application import Application
 from benchmarks.raft.orders import ORDER, Order, from_json, to_json
 from quorum._bench.load import node_parser, orders, run_load, say
@@ -26,7 +30,7 @@ def command_line(options: argparse.Namespace, port: int) -> list[str]:
     peers = [f"http://{address}" for address in options.peers.split(",")]
     own, clients = peers[options.id], f"http://127.0.0.1:{port}"
     return [
-        "etcd",
+        str(find_etcd()),
         f"--name=n{options.id}",
         f"--data-dir={options.dir}/etcd",
         f"--initial-cluster={','.join(f'n{at}={url}' for at, url in enumerate(peers))}",
@@ -37,8 +41,19 @@ def command_line(options: argparse.Namespace, port: int) -> list[str]:
     ]
 
 
+def wait_healthy(port: int) -> None:
+    """Poll the health check, which makes a linearizable read. gRPC would back off for a second."""
+    while True:
+        with suppress(OSError), closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/health")
+            if connection.getresponse().status == HTTPStatus.OK:
+                return
+        sleep(0.02)
+
+
 async def obey(name: str, port: int) -> None:
-    """Execute the orders `role`, `load` and `lread`, and those of `Application`."""
+    """Execute the orders `role`, `load`, `lread` and `catch_up`, and those of `Application`."""
+    started = perf_counter()
     keys = cycle([b"key-%04d" % number for number in range(1000)])
 
     async def read() -> Order | None:
@@ -61,6 +76,9 @@ async def obey(name: str, port: int) -> None:
                     leader=leader is not None and leader.name == name,
                     address=f"127.0.0.1:{port}",
                 )
+            elif order["cmd"] == "catch_up":
+                await asyncio.to_thread(wait_healthy, port)
+                say(ev="catch_up", seconds=perf_counter() - started)
             elif order["cmd"] in requests:
                 await run_load(requests[order["cmd"]], order)
             else:

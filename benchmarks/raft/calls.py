@@ -5,7 +5,8 @@
 Three durable servers on loopback replicate a prefilled dict of 1,000 orders
 (`benchmarks.raft.orders`). A cluster secret encrypts their connections; the peers and `propose` run
 unencrypted. In the rows marked `small`, the dict holds 150 orders, few enough for the servers to
-compute its digest after a write. The peers still write all 1,000 keys in those rows.
+compute its digest after a write. The peers still write all 1,000 keys in those rows. The row marked
+`new` measures the first calls to an empty cluster, each of which is followed by a digest.
 
 Each caller has one call in flight, and runs in the leader's process, a follower's process, or a
 client connected to the leader. In the `client processes` rows, each caller is a separate process,
@@ -17,32 +18,32 @@ excludes the pauses. In `busy application`, the worker on the leader's machine i
 
 Runs are interleaved, so that changes in the machine's speed affect all systems equally. Each run
 starts a new cluster. Only one cluster runs at a time, because even an idle peer can use a lot of
-CPU.
+CPU. The ratio is the geometric mean over the pairs of runs; more `--runs` narrow its interval.
 
-A peer is measured if it is installed: `pip install pysyncobj aetcd`, `etcd` on the PATH, and
-`benchmarks/peers/build hashicorp`. To measure a class of your own, use `quorum bench`.
+A peer is measured if it is installed: `pip install pysyncobj aetcd`, and
+`benchmarks/peers/build etcd hashicorp`. To measure a class of your own, use `quorum bench`.
 """
 
 from __future__ import annotations
 
 import argparse
-import shutil
 import sys
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from functools import partial
 from importlib.util import find_spec
 from itertools import groupby
 from pathlib import Path
-from statistics import median
+from statistics import geometric_mean, median
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import trio
 from attrs import evolve, frozen
 
+from benchmarks.peers.etcd_server import describe_etcd, find_etcd
 from benchmarks.raft import store
 from benchmarks.raft.cluster import OURS, go_peer, python_peer
-from benchmarks.show import finish, parser_for, spread
+from benchmarks.show import finish, interval, machine, parser_for, spread
 from quorum._bench.cluster import START_SECONDS, Cluster, Program, open_cluster
 from quorum._bench.show import (
     Bars,
@@ -55,8 +56,11 @@ from quorum._bench.show import (
 )
 from quorumkit._tls.secret import FILE_VARIABLE, new_secret
 
-WARM_UP = 0.25
+ETCD = Program("etcd", (sys.executable, "-m", "benchmarks.peers.etcd_node"))
+WARM_UP = 0.5
 """The time before each measurement, as a part of it."""
+SMALL_WARM_UP = 1.0
+"""The same for a small state, whose first 70 calls or so are each followed by a digest."""
 PAUSE_SECONDS = 0.1
 """The usual time until the last calls of a measurement are answered."""
 CLIENT_PROCESSES = 6
@@ -73,8 +77,9 @@ COLUMNS = Columns(
         "peer": "peer",
         "peer_rate": "per second",
         "ratio": "ratio",
+        "interval": "95% interval",
     },
-    {"path": 25, "ours": 26, "peer": 9},
+    {"path": 25, "ours": 26, "peer": 9, "interval": 14},
 )
 NOTES = {
     "etcd": "etcd has its default settings, and the client aetcd for asyncio. In the rows with "
@@ -109,12 +114,14 @@ class Route:
     """Whether the worker on the leader's machine computes meanwhile."""
     records: int = len(store.KEYS)
     """How many keys are written before the measurement."""
+    warm_up: float = WARM_UP
 
     def callers(self, options: argparse.Namespace) -> list[int]:
         """Return the number of callers in each row of this route."""
         if self.ours.at == "clients":
             return [2 if options.quick else CLIENT_PROCESSES]
-        is_single = self.ours.order["cmd"] == "pause" or self.records == store.FEW
+        order = self.ours.order
+        is_single = order["cmd"] == "pause" or order.get("call") == store.PUT_FEW
         return [1] if is_single else list(options.callers)
 
 
@@ -123,6 +130,7 @@ def main(argv: list[str] | None = None) -> None:
     options = parse_options(argv)
     missing = missing_peers()
     chosen = [one for one in routes(missing) if one.name.split()[0].rstrip(",") in options.only]
+    chosen = [one for one in chosen if options.rows in one.name]
     with TemporaryDirectory() as folder:
         file = Path(folder, "site.key")
         file.touch(mode=0o600)
@@ -152,8 +160,12 @@ def report(
     print(f"This takes about {duration_text(estimate(chosen, options))}.", file=sys.stderr)
     for name, advice in missing.items():
         print(f"{name} is left out: {advice}.", file=sys.stderr)
+    print(machine(), file=sys.stderr)
     rows = trio.run(measure, chosen, options)
-    note = " ".join(text for peer, text in NOTES.items() if peer in {r.get("peer") for r in rows})
+    peers = {row.get("peer") for row in rows}
+    note = " ".join(text for peer, text in NOTES.items() if peer in peers)
+    if "etcd" in peers:
+        note = f"{describe_etcd()} {note}"
     finish("calls", rows, None, options, note=note, plot=draw)
 
 
@@ -164,7 +176,8 @@ def parse_options(argv: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--secret", action="store_true", help="compare quorum with and without a secret"
     )
-    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--rows", default="", help="only the calls whose name has this text")
+    parser.add_argument("--runs", type=int, default=3, help="20 make two results agree to a tenth")
     parser.add_argument("--seconds", type=float, default=0.5, help="duration of each run")
     options = parser.parse_args(argv)
     if not set(options.only) <= {"do", "read", "propose"}:
@@ -177,8 +190,8 @@ def parse_options(argv: list[str] | None) -> argparse.Namespace:
 def missing_peers() -> dict[str, str]:
     """Return the peers that cannot run here, each with the way to get it."""
     missing = {}
-    if not (find_spec("aetcd") and shutil.which("etcd")):
-        missing["etcd"] = "put `etcd` on the PATH, and run `pip install aetcd`"
+    if not (find_spec("aetcd") and find_etcd()):
+        missing["etcd"] = "run `benchmarks/peers/build etcd` and `pip install aetcd`"
     if not find_spec("pysyncobj"):
         missing["PySyncObj"] = "run `pip install pysyncobj`"
     if not Path(go_peer("hashicorp").argv[0]).exists():
@@ -190,7 +203,6 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     """Yield the routes in the order of the table."""
     write, read = ({"cmd": cmd, "size": PROPOSAL_BYTES} for cmd in ("load", "lread"))
     put, get = ({"cmd": "load", "call": call} for call in (store.PUT, store.GET))
-    etcd = Program("etcd", (sys.executable, "-m", "benchmarks.peers.etcd_node"))
     worker = Program("quorum", (sys.executable, "-m", "benchmarks.raft.worker"))
     pause, period = {**write, "cmd": "pause"}, "--period=0.001"
 
@@ -208,21 +220,23 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     at_follower = pysyncobj("follower", period), pysyncobj("follower", "--single", period)
     yield route("do at the leader", ours("leader", put), *at_leader)
     yield route("do at a follower", ours("follower", put), *at_follower)
-    yield route("do through connect", ours("client", put), Side(etcd, "leader", write))
+    yield route("do through connect", ours("client", put), Side(ETCD, "leader", write))
     few = {**put, "call": store.PUT_FEW}
     for small in (
         route("do at the leader, small", ours("leader", few), *at_leader),
-        route("do through connect, small", ours("client", few), Side(etcd, "leader", write)),
+        route("do through connect, small", ours("client", few), Side(ETCD, "leader", write)),
     ):
-        yield evolve(small, records=store.FEW)
-    yield route("do, client processes", ours("clients", put), Side(etcd, "clients", write))
-    pausing = Side(worker, "follower", pause), Side(etcd, "client", pause)
+        yield evolve(small, records=store.FEW, warm_up=SMALL_WARM_UP)
+    new = route("do through connect, new", ours("client", few), Side(ETCD, "leader", write))
+    yield evolve(new, records=0, warm_up=0)
+    yield route("do, client processes", ours("clients", put), Side(ETCD, "clients", write))
+    pausing = Side(worker, "follower", pause), Side(ETCD, "client", pause)
     yield route("do, with pauses", *pausing)
     yield evolve(route("do, busy application", *pausing), is_busy=True)
     yield route("read at the leader", ours("leader", get))
     yield route("read at a follower", ours("follower", get))
-    yield route("read through connect", ours("client", get), Side(etcd, "leader", read))
-    yield route("read, client processes", ours("clients", get), Side(etcd, "clients", read))
+    yield route("read through connect", ours("client", get), Side(ETCD, "leader", read))
+    yield route("read, client processes", ours("clients", get), Side(ETCD, "clients", read))
     raw = [Side(program, "leader", write) for program in (OURS, go_peer("hashicorp"))]
     yield evolve(route("propose (raw, trio)", *raw), records=0)
 
@@ -275,8 +289,9 @@ async def take_turns(
     """Measure the sides in turn; return the runs of each side for each number of callers."""
     sides = (route.ours, *route.theirs)
     results: list[list[Runs]] = [[[] for _ in route.callers(options)] for _ in sides]
-    for _ in range(options.runs):
-        for side, rows in zip(sides, results, strict=True):
+    turns = list(zip(sides, results, strict=True))
+    for run_number in range(options.runs):
+        for side, rows in reversed(turns) if run_number % 2 else turns:
             measured = await measure_side(route, side, options, progress)
             for runs, run in zip(rows, measured, strict=True):
                 runs.append(run)
@@ -288,7 +303,7 @@ async def measure_side(
 ) -> Runs:
     """Start a cluster, and return one run for each number of callers."""
     results = []
-    loop = {"warm": options.seconds * WARM_UP, "secs": options.seconds, **side.order}
+    loop = {"warm": options.seconds * route.warm_up, "secs": options.seconds, **side.order}
     async with open_cluster(side.program) as cluster:
         if route.records:
             await fill(cluster, side, route.records)
@@ -314,9 +329,11 @@ def summary(route: Route, ours: Runs, theirs: Sequence[Runs]) -> dict[str, Any]:
     """Return the medians of one row, and the ratio to the peer's best settings."""
     row: dict[str, Any] = {"ours": spread(run["ops_s"] for run in ours)}
     row |= {key: median(run[key] for run in ours) for key in ("ops_s", "p50_ms", "p99_ms")}
-    if best := max((median(run["ops_s"] for run in runs) for runs in theirs), default=0):
-        peer = route.theirs[0].program.name
-        row |= {"peer": peer, "peer_rate": best, "ratio": row["ops_s"] / best}
+    if theirs:
+        best = max(([run["ops_s"] for run in runs] for runs in theirs), key=median)
+        ratios = [run["ops_s"] / rate for run, rate in zip(ours, best, strict=True)]
+        row |= {"peer": route.theirs[0].program.name, "peer_rate": median(best), "ratios": ratios}
+        row |= {"ratio": geometric_mean(ratios), "interval": interval(ratios)}
     return row
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import signal
 import statistics
 import subprocess
@@ -22,6 +21,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from benchmarks.hosts import ISOLATED, Host, create_network, obstacle, wait_until
+from benchmarks.peers.etcd_server import find_etcd
 from quorum._bench.cluster import Failed
 from quorum._bench.show import Progress
 
@@ -52,7 +52,7 @@ def measure(trials: int) -> tuple[list[dict[str, Any]], str]:
         raise Failed(problem)
     programs = ["quorum"]
     note = "To compare with etcd, install it and run `benchmarks/peers/build etcd-probe`."
-    if (etcd := _find_etcd()) and ETCD_PROBE.exists():
+    if (etcd := find_etcd()) and ETCD_PROBE.exists():
         programs.append("etcd")
         version = subprocess.check_output([etcd, "--version"], text=True).splitlines()[0]
         note = f"{version}, with pre-vote; its Go client gives a write up after 1 s."
@@ -70,10 +70,6 @@ def measure(trials: int) -> tuple[list[dict[str, Any]], str]:
             rows.append(row)
     progress.close()
     return rows, note
-
-
-def _find_etcd() -> str | None:
-    return shutil.which(PEERS / "bin" / "etcd-server") or shutil.which("etcd")
 
 
 def _run_isolated(program: str, fault: str) -> dict[str, float]:
@@ -124,7 +120,7 @@ def _start_ours(host: Host, servers: Sequence[Host]) -> None:
 def _start_etcd(host: Host, servers: Sequence[Host]) -> None:
     peers, clients = f"http://{host.ip}:7001", f"http://{host.ip}:7000"
     host.start(
-        _find_etcd(),
+        find_etcd(),
         f"--name={host.name}",
         "--pre-vote",
         f"--initial-cluster={','.join(f'{one.name}=http://{one.ip}:7001' for one in servers)}",

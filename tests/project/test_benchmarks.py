@@ -19,7 +19,7 @@ from benchmarks.agent.cluster import LOAD
 from benchmarks.hosts import obstacle
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
-from benchmarks.show import machine
+from benchmarks.show import interval, machine
 from quorum._bench.cluster import Program
 from quorum._bench.show import Bars, draw_charts
 
@@ -48,7 +48,7 @@ def test_the_pauses_of_a_client_are_measured(monkeypatch):
         pytest.skip(problem)
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr(client_pauses, "FAULTS", ("cut off",))
-    monkeypatch.setattr(client_pauses, "_find_etcd", lambda: None)
+    monkeypatch.setattr(client_pauses, "find_etcd", lambda: None)
     (row,), _ = client_pauses.measure(trials=1)
 
     assert row.keys() == client_pauses.COLUMNS.keys()
@@ -142,9 +142,15 @@ async def test_the_systems_take_turns_and_each_is_filled_first(monkeypatch):
     routes = [one for one in calls.routes(missing=()) if one.name.startswith("do through connect")]
     await calls.measure(routes, calls.parse_options(["--callers=1", "--runs=2"]))
 
-    filled = [("quorum", 1000), ("quorum", 1), ("etcd", 1000), ("etcd", 1)]
-    small = [("quorum", 150), ("quorum", 1), ("etcd", 150), ("etcd", 1)]
-    assert 2 * filled + 2 * small == orders
+    turns, filled, small, new = ("quorum", "etcd", "etcd", "quorum"), (1000, 1), (150, 1), (1,)
+    assert [(name, c) for row in (filled, small, new) for name in turns for c in row] == orders
+
+
+def test_the_interval_of_a_ratio_narrows_with_more_runs():
+    """The expected bounds use a table of Student's t."""
+    assert "" == interval([0.5])
+    assert "0.29 to 0.87" == interval([0.4, 0.5, 0.625])
+    assert "0.46 to 0.54" == interval([0.4, 0.5, 0.625] * 7)
 
 
 def test_a_peer_is_a_name_or_a_command():

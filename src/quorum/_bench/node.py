@@ -1,7 +1,8 @@
 """The node program for a replicated class: a server, or a client, whose callers are asyncio tasks.
 
 The `load` command takes a `CallTemplate` string in its `call` field. The `call` command makes one
-such call, and `snapshot` takes a snapshot. Each responds with an event of the same name.
+such call, `snapshot` takes a snapshot, and `catch_up` waits until the server is ready. Each
+responds with an event of the same name.
 """
 
 from __future__ import annotations
@@ -44,6 +45,10 @@ async def serve(options: Namespace) -> None:
                     case "snapshot":
                         await replica.server.take_snapshot()
                         say(ev="snapshot")
+                    case "catch_up":
+                        while not await replica.is_ready():  # noqa: ASYNC110 - it has no event
+                            await asyncio.sleep(0.02)
+                        say(ev="catch_up")
             except CommandFailed as error:  # its text names the class
                 say(ev="failed", text=str(error))
             except Exception as error:  # noqa: BLE001 - the user gets it
