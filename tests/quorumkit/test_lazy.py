@@ -135,6 +135,13 @@ def test_raft_and_gossip_load_only_their_four_libraries():
     assert {"quorum", "quorumkit", "rumor"} == packages
 
 
+def test_the_status_command_loads_no_server():
+    """Probes and scripts run it often."""
+    loaded = modules_after("import quorum._cli.app, quorum._cli.status")
+
+    assert not loaded & {"cattrs", "quorum._core.raft", "quorum._trio", "quorum._cli.serve"}
+
+
 def test_a_bundler_can_see_the_module_that_cbor2_needs():
     """Its compiled code imports one by name; without it, a bundled server stops at a command."""
     program = (

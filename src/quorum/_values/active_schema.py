@@ -61,7 +61,7 @@ def release_of(schemas: Schemas, versions: object = None) -> int:
 
 def encode_schemas(schemas: Schemas) -> bytes:
     """Encode the schemas of a class, for the log and for snapshots."""
-    return cbor2.dumps({key: schema.to_plain() for key, schema in schemas.items()})
+    return cbor2.dumps(dict(schemas), default=lambda encoder, schema: encoder.write(schema.encoded))
 
 
 def needed_by_data(error: Untranslatable, where: str) -> str:

@@ -390,3 +390,11 @@ def test_a_server_that_may_not_campaign_still_forgets_a_silent_leader(make_group
     statistics = group.nodes["d"].statistics()
     assert (Role.FOLLOWER, None) == (statistics.role, statistics.leader)
     assert group.nodes["a"].statistics().term == statistics.term
+
+
+def test_a_sole_voter_does_not_wait_for_a_leader(make_group):
+    """No other server could be one."""
+    group = make_group("a")
+    group.pass_time(group.config.election_timeout / 5)
+
+    assert "a" == group.leader()
