@@ -65,6 +65,7 @@ QUICK_SECONDS_MAX: Final = 0.01
 """If the last two digests took longer than this, `take_if_quick` takes none, to delay no answer."""
 
 _NOOP: Final = bytes([Kind.NOOP])
+_KEEPS_STATE: Final = bytes([Kind.NOOP, Kind.MEMBERS])
 
 
 @define
@@ -123,7 +124,7 @@ class DigestTaker:
         """The index of the newest digest."""
         self._newest: Digest | None = None
         self._changed = False
-        """True if anything but no-op entries has followed the newest digest."""
+        """True if the state may have changed since the newest digest."""
         self._ended = -inf
         """When the last digest ended, on trio's clock; infinite while one is running."""
         self._cost = 0.0
@@ -144,7 +145,7 @@ class DigestTaker:
         """Note a run that the state machine has applied."""
         self._index, self._stamp = entries.last, entries.stamps[-1]
         self._is_ordered = entries.payloads[-1] == COMPARE
-        if entries.kinds.strip(_NOOP):
+        if entries.kinds.strip(_KEEPS_STATE):
             self._changed = True
         for result in results:
             if type(result) is bytes:
