@@ -30,8 +30,11 @@ from quorumkit._net.addresses import WILDCARDS, address_list, is_srv_name
 from quorumkit._tls.secret import read_secret
 from rumor.wire import KEY_BYTES
 
-RAFT = evolve(quorum.Config.lan(), commit_delay=0.0)
-"""Followers learn of each commit at once, because many clients wait there for changes."""
+RAFT = evolve(quorum.Config.lan(), commit_delay=0.0, campaign_at_start=True)
+"""Followers learn of each commit at once, because many clients wait there for changes.
+
+A cluster that starts elects its leader without waiting for an election timeout.
+"""
 
 RAFT_COMMAND_BYTES_MIN = 2 * 1024 * 1024
 """The least `raft.command_bytes_max`: agents make batches of up to 1 MiB, which must fit."""
