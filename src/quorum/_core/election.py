@@ -62,7 +62,10 @@ def on_local_pause(state: State, seconds: float) -> None:
 
     All servers apply the same entries, so they tend to pause together. Leases keep to real time.
     """
-    state.election_deadline += seconds
+    # The leader may really have failed, so it gets at most one more timeout to be heard.
+    grace = state.random.uniform(0.75, 1) * state.config.election_timeout / state.config.priority
+    postponed = min(state.election_deadline + seconds, state.now + grace)
+    state.election_deadline = max(state.election_deadline, postponed)
     state.heard = min(state.heard + seconds, state.now)
     for peer in state.peers.values():
         peer.contact = min(peer.contact + seconds, state.now)

@@ -34,3 +34,16 @@ async def test_waiting_for_a_silent_leader_is_no_pause(autojump_clock):
         assert not leader.is_leader
         assert any(server.is_leader for server in cluster.followers(leader))
         cluster.network.heal()
+
+
+async def test_a_leader_that_fails_during_a_pause_is_replaced_within_a_timeout(autojump_clock):
+    """The followers do not wait for the whole rest of their randomized timeouts."""
+    async with open_cluster(Counter) as cluster:
+        leader = await cluster.leader()
+        await trio.sleep(0.12)
+        cluster.network.isolate(leader.id)
+        autojump_clock.jump(7)
+        await trio.sleep(cluster.config.election_timeout)
+
+        assert any(server.is_leader for server in cluster.followers(leader))
+        cluster.network.heal()
