@@ -57,6 +57,21 @@ def on_peer_stopped(state: State, peer: NodeId) -> None:
         state.election_deadline = min(state.election_deadline, soon)
 
 
+def on_local_pause(state: State, seconds: float) -> None:
+    """Postpone the timeouts for the peers and the disk, as etcd does by dropping missed ticks.
+
+    All servers apply the same entries, so they tend to pause together. Leases keep to real time.
+    """
+    # The leader may really have failed, so it gets at most one more timeout to be heard.
+    grace = state.random.uniform(0.75, 1) * state.config.election_timeout / state.config.priority
+    postponed = min(state.election_deadline + seconds, state.now + grace)
+    state.election_deadline = max(state.election_deadline, postponed)
+    state.heard = min(state.heard + seconds, state.now)
+    for peer in state.peers.values():
+        peer.contact = min(peer.contact + seconds, state.now)
+    state.gate.postpone(seconds)
+
+
 def campaign(state: State, *, pre_vote: bool, disrupt: bool = False) -> None:
     """Ask every voter for its vote, or (PreVote) whether it would give it."""
     state.predecessor = state.leader if disrupt else None

@@ -43,6 +43,7 @@ from quorum._core.events import (
     Digested,
     EntriesApplied,
     Event,
+    LocalPause,
     MembersProposed,
     NotCompacted,
     PartReceived,
@@ -186,7 +187,8 @@ class Raft:
             state.out.append(Restore(log.mark))
         identity.note_cluster(state)
         state.restart_election_timer()
-        if config.campaign_at_start:  # a short, but still random, wait avoids split votes
+        # A short, but still random, wait avoids split votes. A sole voter can disturb nobody.
+        if config.campaign_at_start or log.members.voters == (id,):
             state.election_deadline = now + (state.election_deadline - now) / 20
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
@@ -311,7 +313,7 @@ class Raft:
             case Compacted() if event.mark.index > state.applying:
                 raise self._not_given(event)
             case Compacted():
-                snapshots.on_compacted(state, event.mark, keep_tail=event.keep_tail)
+                snapshots.on_compacted(state, event)
             case NotCompacted():
                 snapshots.on_not_compacted(state, event.mark)
             case SnapshotRequested():
@@ -319,6 +321,8 @@ class Raft:
                 snapshots.take_if_due(state)
             case PeerStopped():
                 election.on_peer_stopped(state, event.peer)
+            case LocalPause():
+                election.on_local_pause(state, event.seconds)
             case SearchEnded():
                 identity.on_search_ended(state, event)
             case PartReceived():
