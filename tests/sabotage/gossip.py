@@ -407,10 +407,10 @@ def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
     """Two events with the same name and payload count as one."""
     on_event = user_events.on_event
 
-    def sabotaged(state: State, event: UserEvent) -> None:
+    def sabotaged(state: State, event: UserEvent, **options: bool) -> None:
         known = state.user_events.values()
         if all((one.name, one.payload) != (event.name, event.payload) for one in known):
-            on_event(state, event)
+            on_event(state, event, **options)
 
     patch.setattr(user_events, "on_event", sabotaged)
 

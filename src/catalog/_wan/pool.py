@@ -23,7 +23,7 @@ from catalog._cluster.keyring import load_keyring
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.metadata import MEMBER_HEALTH, KnownAgent
 from catalog._cluster.wan_names import split, wan_name
-from catalog._config.agent import DEFAULT_CLUSTER, AgentConfig
+from catalog._config.agent import DEFAULT_CLUSTER, AgentConfig, gossip_settings
 from catalog._log import log_event
 from catalog._members import MemberHealth
 from catalog._rpc.network import Network
@@ -47,7 +47,7 @@ async def open_pool(config: AgentConfig, network: Network, random: Random) -> As
     snapshot = None if config.data_dir is None else config.data_dir / WAN_MEMBERS
     async with network.open_gossip(
         wan_name(config.name, config.datacenter),
-        config=config.gossip_wan,
+        config=gossip_settings(config, wan=True),
         cluster=config.pool_wan,
         cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
         keyring=load_keyring(config, wan=True),

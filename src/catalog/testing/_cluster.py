@@ -225,6 +225,8 @@ class Cluster:
             autopilot=AutopilotConfig(interval=2.0),
         )
         config = self._configure(config)
+        if config.server:  # its simulated disk stands for a `data_dir`
+            config = evolve(config, gossip=evolve(config.gossip, crash_detection=False))
         disk = _Disk(None, BootstrapState(name, config.cluster))
         machine = self._machines[name] = _Machine(config, address, disk, self._registry)
         return machine

@@ -39,7 +39,7 @@ from rumor._core.anti_entropy import (
     first_request,
     send_request,
 )
-from rumor._core.effects import Completed, ResolveSeeds, Send, SendReply
+from rumor._core.effects import Completed, ResolveSeeds, SendReply
 from rumor._core.members import LIVE, update_of
 from rumor._core.messages import Compare, Health, Join, Name, Ping, Refusal, Refused, Reply
 from rumor._core.state import Contact, Due, PendingJoin, PendingRequest, PendingSeed, State
@@ -142,8 +142,7 @@ def _ping_if_dead(state: State, name: Name | None) -> None:
     peer = None if name is None else state.members.get(name)
     if peer is not None and peer.health is Health.DEAD and not state.has_left:
         ping = Ping(state.next_sequence(), state.me, peer.name)
-        death = state.encode(update_of(peer))
-        state.effects.append(Send(peer.address, peer.name, ping, state.encode(ping), (death,)))
+        state.send_items(peer.address, peer.name, update_of(peer), message=ping)
 
 
 def _end_request(state: State, request: PendingRequest, *, has_answered: bool) -> None:

@@ -73,15 +73,15 @@ def on_item(state: State, item: RecordChange | RecordVersion, source: Name, *, l
         _note_missing(state, version, source, LAZY_INTERVALS if lazy else 1.0)
 
 
-def on_deltas(state: State, deltas: tuple[RecordDelta, ...]) -> None:
-    """Apply the deltas of an exchange, and tell others of the new versions."""
+def on_deltas(state: State, deltas: tuple[RecordDelta, ...], *, spread: bool) -> None:
+    """Apply the deltas of an exchange; if `spread`, tell others of the new versions."""
     for delta in deltas:
         copy = None if delta.name == state.me else _copy(state, delta.name, delta.run_id)
         if copy is None or delta.version < _floor(state, copy):
             continue
         before = copy.version
         _report(state, copy, before, copy.merge(delta) + copy.advance())
-        if copy.version > before and len(deltas) <= FORWARDED_MAX:
+        if spread and copy.version > before and len(deltas) <= FORWARDED_MAX:
             _forward(state, copy, copy.stamp)
 
 

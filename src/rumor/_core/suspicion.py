@@ -57,6 +57,8 @@ class Suspicion:
     """True if the timeout was restarted after an isolation of this member."""
     was_paused: bool = False
     """True if the timeout was restarted after a pause of this member."""
+    is_crash: bool = False
+    """True if the suspect is said to have crashed; see :mod:`rumor._core.crashes`."""
 
     def confirm(self, accuser: Name) -> bool:
         """Count an accuser; return true if this shortens the timeout."""

@@ -47,8 +47,8 @@ def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
     state.effects.append(Completed(tag, 1))
 
 
-def on_event(state: State, event: UserEvent) -> None:
-    """Deliver an event, remember it and pass it on, if it is new."""
+def on_event(state: State, event: UserEvent, *, spread: bool = True) -> None:
+    """Deliver and remember an event if it is new, and pass it on unless `spread` is false."""
     if not advance_clock(state, event.clock) or not state.ledger.is_new(*event.key):
         return
     key = event.origin, event.series
@@ -58,7 +58,8 @@ def on_event(state: State, event: UserEvent) -> None:
     series.add(event.sequence)
     state.effects.append(Deliver(event))
     state.user_events[event.key] = event
-    state.backlog.put(event.key, state.encode(event), Priority.EVENT)
+    if spread:
+        state.backlog.put(event.key, state.encode(event), Priority.EVENT)
     if len(state.user_events) > state.config.events_max:
         oldest = next(iter(state.user_events))
         del state.user_events[oldest]

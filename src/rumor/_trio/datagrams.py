@@ -19,7 +19,7 @@ from rumor._core.events import Received
 from rumor._core.messages import Address, Name
 from rumor._errors import ForeignCluster, NotAuthentic, ProtocolError, Replayed
 from rumor._keyring import NONCE_BYTES, Keyring
-from rumor._trio.ports import Port
+from rumor._trio.ports import Port, SocketPort
 from rumor._trio.statistics import Traffic
 from rumor.wire._codec import Wire
 from rumor.wire._sealing import Sealer
@@ -43,6 +43,8 @@ class DatagramTransport:
     traffic: Traffic
     _warned: dict[str, float] = field(factory=dict, init=False)
     """When each host was reported by `warn_of_key`."""
+    _send_errors: set[str] = field(factory=set, init=False)
+    """The errors that were reported by `_warn_unsent`: at most one for each error number."""
 
     def send(self, effect: Send) -> None:
         """Send a datagram. If the system does not take it, it is lost, as on any link."""
@@ -97,6 +99,19 @@ class DatagramTransport:
             self.traffic.bytes_sent += len(data)
         else:
             self.traffic.datagrams_unsent += 1
+            self._warn_unsent(to)
+
+    def _warn_unsent(self, to: Address) -> None:
+        port = self.port
+        error = port.send_error if isinstance(port, SocketPort) else "the transport refused it"
+        if error not in self._send_errors:
+            self._send_errors.add(error)
+            text = (
+                "%(agent)s: cannot send a datagram to %(peer)s: %(error)s. Check `bind`, routes "
+                "and firewalls. Further errors of this kind only count in `datagrams_unsent`"
+            )
+            fields: dict[str, Any] = {"agent": self.name, "peer": format_address(to)}
+            log_event(log, logging.WARNING, "datagram_unsent", text, error=error, **fields)
 
     def _drop(self, source: Address, error: ProtocolError) -> None:
         match error:

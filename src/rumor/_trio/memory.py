@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from errno import EADDRINUSE
 from random import Random
 
@@ -84,8 +85,14 @@ class MemoryListener(trio.abc.Listener[trio.abc.Stream]):
             raise trio.ClosedResourceError from None
 
     async def aclose(self) -> None:
-        """Refuse further streams."""
+        """Refuse further streams, and close those that wait, as an operating system does."""
         self._send.close()
+        with (
+            trio.CancelScope(shield=True),
+            suppress(trio.EndOfChannel, trio.ClosedResourceError),
+        ):
+            while True:
+                await trio.aclose_forcefully(self._receive.receive_nowait())
         self._receive.close()
         await trio.lowlevel.checkpoint()
 

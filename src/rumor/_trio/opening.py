@@ -16,8 +16,9 @@ from quorumkit._net.addresses import WILDCARDS, is_ip_address, parse_address
 from quorumkit._net.listeners import ANY_IPV6
 from quorumkit._system import require_trio
 from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tls.secret import read_secret
 from rumor._config import Config
-from rumor._core.messages import Address, Name, Peer
+from rumor._core.messages import RUN_ID_BITS, Address, Name, Peer
 from rumor._core.swim import Swim
 from rumor._errors import AgentClosed, ConfigError, JoinFailed, ProtocolError
 from rumor._keyring import Keyring
@@ -35,8 +36,6 @@ from rumor.wire._sealing import OVERHEAD_BYTES
 
 log = logging.getLogger("rumor")
 
-RUN_ID_BITS = 32
-
 
 @asynccontextmanager
 async def open_agent(
@@ -49,6 +48,8 @@ async def open_agent(
     config: Config | None = None,
     cluster: str | None = None,
     cluster_is_unique: bool = True,
+    secret: str | None = None,
+    secret_file: Path | str | None = None,
     keyring: Keyring | None = None,
     listener: trio.abc.Listener[trio.abc.Stream] | None = None,
     open_port: OpenPort = open_sockets,
@@ -72,7 +73,10 @@ async def open_agent(
             other. Clusters without a name stay apart unless they have a seed in common.
         cluster_is_unique: false if `cluster` is a default that unrelated clusters may share. They
             are then kept apart like clusters without a name.
-        keyring: the keys of the cluster. Without them nothing is encrypted or authenticated.
+        secret: the output of ``quorum secret``, the same for all members. It encrypts and
+            authenticates all gossip. It is not read from the environment.
+        secret_file: a file containing the secret.
+        keyring: keys to use instead of a secret. With neither, gossip is sent in clear.
         listener: accepts the TCP streams that begin with ``RUM1``, if the port is shared with other
             protocols. The agent closes it.
         open_port: the transport; defaults to sockets. Implement :class:`Port` to supply your own.
@@ -90,8 +94,7 @@ async def open_agent(
     bind = _address("bind", bind)
     advertise = None if advertise is None else _address("advertise", advertise)
     _check(name, bind, advertise, cluster)
-    if not isinstance(keyring, Keyring | None):
-        raise ConfigError("keyring must be a `Keyring`, such as `Keyring(key)`, or None")
+    keyring = _keyring(keyring, secret, secret_file)
     label = cluster or ""
     wire = Wire(label, name)
     encoded = encode_meta(meta)
@@ -116,6 +119,7 @@ async def open_agent(
             clock=before.clock,
             event_counts=before.counts.values(),
             has_cluster_name=cluster is not None and cluster_is_unique,
+            holds_streams=True,
         )
         datagrams = DatagramTransport(name, port, wire, sealer, Traffic())
         async with _running(
@@ -187,6 +191,23 @@ async def _join(agent: Agent, seeds: Sequence[Seed]) -> None:
 async def _rejoin(agent: Agent, known: Mapping[Name, Address]) -> None:
     with suppress(AgentClosed):
         await agent.rejoin(known)
+
+
+def _keyring(
+    keyring: Keyring | None, secret: str | None, file: Path | str | None
+) -> Keyring | None:
+    if not isinstance(keyring, Keyring | None):
+        raise ConfigError("keyring must be a `Keyring`, such as `Keyring(key)`, or None")
+    if sum(one is not None for one in (keyring, secret, file)) > 1:
+        raise ConfigError("give only one of secret, secret_file and keyring")
+    if secret is None and file is None:
+        # `QUORUM_SECRET` may be set for Raft. Using it would split a cluster upgrading from 0.7.
+        return keyring
+    text = read_secret(secret, file, error=ConfigError)
+    assert text is not None
+    from quorumkit._tls.secret_keys import derive_keys  # noqa: PLC0415 - it needs an extra
+
+    return Keyring(*derive_keys(text, "gossip"))
 
 
 def _address(argument: str, address: Address | str) -> Address:

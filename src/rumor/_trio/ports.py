@@ -10,7 +10,7 @@ import socket
 from typing import Protocol
 
 import trio
-from attrs import define
+from attrs import define, field
 
 from quorumkit._net.addresses import WILDCARDS
 from quorumkit._net.listeners import open_tcp_listeners, plain_host
@@ -77,12 +77,15 @@ class SocketPort:
     address: Address
     listener: trio.abc.Listener[trio.abc.Stream]
     _udp: socket.socket
+    send_error: str = field(default="", init=False)
+    """Why `send_nowait` last returned false."""
 
     def send_nowait(self, data: bytes, to: Address) -> bool:
         """See :meth:`Port.send_nowait`."""
         try:
             self._udp.sendto(data, self._reachable(to))
-        except OSError:  # a full buffer, or no route: the datagram is lost
+        except OSError as error:  # a full buffer, or no route: the datagram is lost
+            self.send_error = error.strerror or type(error).__name__
             return False
         return True
 

@@ -10,7 +10,7 @@ and these liveness properties are checked:
 ``Delivery``      every member delivers a user event that is sent now, and reports no loss.
 ``Leave``         a member that leaves now is reported by all as having left, by none as
                   failed.
-``Completeness``  a member that crashes now is reported as failed by all.
+``Completeness``  a member that vanishes now is reported as failed by all.
 ``Forgetting``    after the tombstone time dead and left members are gone from all lists for good.
 
 A core that raises is a violation too (``Exception``).
@@ -158,6 +158,12 @@ class Chaos:
                 if kind == "move":
                     world.move(name)
                 world.after(lasts, self._start, name)
+            case "vanish":
+                world.vanish(name)
+                world.after(lasts, self._start, name)
+            case "proxy":
+                world.stop_proxy(name, with_datagrams=random.random() < 0.5)
+                world.after(lasts, world.network.heal)
             case "leave":
                 world.leave(name)
                 world.after(lasts + world.config.leave_timeout, self._start, name)
@@ -169,7 +175,8 @@ class Chaos:
                 least = self.period * random.random()
                 world.hosts[name].lateness = (least, 3 * least)
                 world.after(lasts, self._feed, name)
-            case "isolate":
+            case "isolate" | "reject":
+                world.network.rejects = kind == "reject"
                 world.network.sides = dict.fromkeys((name, other), 1)
                 world.after(lasts, world.network.heal)
             case "dns":
@@ -337,9 +344,9 @@ class Chaos:
             raise Violation("Leave", lacking)
 
     def _completeness(self) -> None:
-        """Check that all members detect a crash in time."""
+        """Check that all members detect a failure in time, without the help of a closed stream."""
         name = self.names[1]
-        self.world.crash(name)
+        self.world.vanish(name)
         if self.world.up():
             within = detection_max(self.world.config, len(self.names))
             took = self._await(

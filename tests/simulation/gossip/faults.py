@@ -34,6 +34,9 @@ TIMED = (
     "move",
     "garbage",
     "replay",
+    "vanish",
+    "reject",
+    "proxy",
 )
 """Faults and operator actions that happen at random times. The others have a probability per
 datagram."""

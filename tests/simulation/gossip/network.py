@@ -35,6 +35,16 @@ class Network:
     """Pairs (from, to) between which nothing passes; asked for membership, never iterated."""
     sides: dict[Name, int] = field(factory=dict)
     """A partition: members on different sides are cut off from each other; 0 if not named."""
+    rejects: bool = False
+    """True if cuts and partitions are reject rules, which refuse a new stream at once."""
+    no_streams_to: set[Name] = field(factory=set)
+    """Members whose TCP port refuses new streams, because of a rule or a proxy that is down."""
+    no_datagrams_to: set[Name] = field(factory=set)
+    """Members whose UDP port receives nothing."""
+
+    def refuses(self, source: Name, to: Name) -> bool:
+        """Return whether a new stream is refused before it reaches the member."""
+        return to in self.no_streams_to if self.is_open(source, to) else self.rejects
 
     def is_open(self, source: Name, to: Name) -> bool:
         """Return whether the link works in this direction."""
@@ -46,6 +56,8 @@ class Network:
     def copies(self, source: Name, to: Name) -> list[float]:
         """Return the delay in seconds of each copy of a datagram; an empty result means loss."""
         if (self.sides or self.cuts) and not self.is_open(source, to):
+            return []
+        if to in self.no_datagrams_to:
             return []
         random = self.random
         delays = [] if self.loss and random.random() < self.loss else [self._latency()]
@@ -71,6 +83,9 @@ class Network:
         """Restore all links, but keep the fault probabilities."""
         self.cuts.clear()
         self.sides.clear()
+        self.no_streams_to.clear()
+        self.no_datagrams_to.clear()
+        self.rejects = False
 
     def calm(self) -> None:
         """Restore all links, and stop losing, delaying and duplicating datagrams."""

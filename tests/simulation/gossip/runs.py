@@ -25,7 +25,7 @@ class Kept:
 
     def __call__(self, measure: Callable[[Any], Any], runs: Iterable[Any]) -> list[Any]:
         """Work like ``map``. The results must be numbers, strings, or lists of them."""
-        names = {f"{measure.__module__} {run!r}": run for run in runs}
+        names = {f"{measure.__module__}.{measure.__name__} {run!r}": run for run in runs}
         lines = self.path.read_text().splitlines() if self.path.exists() else []
         found: dict[str, Any] = dict(map(json.loads, lines))
         left = [name for name in names if name not in found]

@@ -1,11 +1,13 @@
 """The time until all survivors know of a crash: of one member, and of nearly all at once.
 
-After a mass failure the survivors ask dead helpers and gossip with dead members. In the worst case
-each one must probe all others itself, and no other member confirms its suspicions.
+Machines that vanish close no streams, so the survivors ask dead helpers and gossip with dead
+members. In the worst case each one must probe all others itself, and no other member confirms its
+suspicions.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 from statistics import median
 
@@ -34,6 +36,7 @@ def failures(
     """Crash one member or most of them; `nodes` leaves out larger clusters."""
     result = Result("failures", f"{seeds} seeds a cell; LAN settings, no loss")
     cells = [cell for cell in CELLS if nodes is None or cell[0] <= nodes]
+    crashes = dict(run_cells(measure_crash, cells, range(first, first + seeds), each))
     for (size, survivors), runs in run_cells(measure, cells, range(first, first + seeds), each):
         lasts = [last for _, last in runs]
         result.rows.append(
@@ -43,6 +46,9 @@ def failures(
                 "half know all, p50 s": median(half for half, _ in runs),
                 "all know all, p50 s": median(lasts),
                 "max s": max(lasts),
+                "if only processes die, p50 s": median(
+                    last for _, last in crashes[size, survivors]
+                ),
             }
         )
         name = f"{survivors} of {size}"
@@ -62,7 +68,14 @@ def detection_max(size: int) -> float:
     return 2 * size * config.probe_interval + shortest * config.tuning.suspicion_max_multiplier
 
 
-def measure(run: tuple[int, int, int]) -> tuple[float, float]:
+def measure_crash(run: tuple[int, int, int]) -> tuple[float, float]:
+    """Like `measure`, but only the processes die."""
+    return measure(run, World.crash)
+
+
+def measure(
+    run: tuple[int, int, int], fail: Callable[[World, Name], None] = World.vanish
+) -> tuple[float, float]:
     """Return the seconds until half of the survivors, and all, have reported every crash."""
     size, survivors, seed = run
     random = Random(f"{size} {survivors} {seed}")
@@ -82,7 +95,7 @@ def measure(run: tuple[int, int, int]) -> tuple[float, float]:
     world.run(5 + 10 * random.random())
     start = world.now
     for name in crashed:
-        world.crash(name)
+        fail(world, name)
     world.run_until(lambda: len(finished) == survivors, within=WITHIN, look=1.0)
     times = sorted(finished.get(name, start + WITHIN) - start for name in unknown)
     return times[survivors // 2], times[-1]

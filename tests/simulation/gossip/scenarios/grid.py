@@ -107,6 +107,6 @@ def measure(run: tuple[int, int, float, int]) -> Found:
         world.hosts[name].lateness = LATENESS
     world.run(CRASH)
     crashed = world.now
-    world.crash(victim)
+    world.vanish(victim)
     world.run(END - CRASH)
     return len(dead), len(suspected), detected

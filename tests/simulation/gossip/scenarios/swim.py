@@ -69,7 +69,7 @@ def measure(run: tuple[int, int]) -> tuple[float, list[float]]:
     times: list[float] = []
     for name in names[1 : min(CRASHES, size // 4) + 1]:
         heard.clear()
-        world.crash(name)
+        world.vanish(name)
         start = world.now
         world.run_until(lambda name=name: name in heard, within=60)  # type: ignore[misc]
         times.append(heard[name] - start)

@@ -1,0 +1,247 @@
+"""Crash detection: each member holds an idle stream to its successor in the ring of names.
+
+When a process dies, its host closes its sockets. A pause, a lost packet or a firewall rule does not
+close an idle stream. So the end of the stream starts a *check*, which needs none of SWIM's long
+timeouts. JGroups (``FD_SOCK``) and Hazelcast use the same signal.
+
+    watcher                       successor
+      │ StreamPing ───────────────► │    answered; both ends keep the stream open
+      │ ◄────────────── stream ends ✗
+      │ StreamPing ──────────────── ✗    refused; the next successor is tried, until one answers
+      │ Ping ────────────────────── ✗    no ack
+
+The watcher then suspects the members that refused, in the name of :data:`CRASHED`. Every member
+*verifies* such an accusation: it pings the accused, and declares it dead after ``probe_timeout``.
+The ordinary suspicion runs meanwhile, so abandoning a check or a verification only costs time.
+
+A wrong accusation is worse than a slow one, hence these rules:
+
+1. Only the end of an established stream starts a check. Firewalls refuse connections, too.
+2. An ack cancels the check. A watcher that hears nobody accuses nobody, unless the cluster has only
+   two members.
+3. Every receiver verifies the verdict itself, so it is never withheld.
+4. A refutation ends the check. Otherwise the member would be accused again and again.
+5. A stream is redialled at most once per protocol period, because a proxy may close each one.
+6. The driver sends nothing on the stream, not even TCP keepalives, which a firewall could answer
+   with a reset. It closes the stream in forked children, which would keep it open.
+7. Local health stretches the short timeouts, too.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from attrs import evolve
+
+from rumor._core.broadcasts import Priority
+from rumor._core.effects import SendRequest
+from rumor._core.messages import (
+    RUN_ID_BITS,
+    Address,
+    Dead,
+    Gossip,
+    Health,
+    Name,
+    Peer,
+    Ping,
+    RunId,
+    StreamPing,
+    Suspect,
+)
+from rumor._core.state import Due, State
+from rumor._core.updates import on_update, replace_record
+
+CRASHED: Name = "(crashed)"
+"""The accuser of a member that seems to have crashed. Release 0.7 takes it for a member's name, and
+treats the accusation like any other."""
+
+RENEW_PERIODS = 60
+"""Protocol periods after which the stream is replaced, before a NAT forgets it."""
+
+RETRY_PERIODS = 10
+"""Protocol periods until the next attempt if no stream could be held."""
+
+ACK_FRACTION = 0.2
+"""The fraction of the probe timeout for which the watcher waits for an ack before it accuses."""
+
+SKIPPED_MAX = 8
+"""The most unwatchable members in a row that a watcher skips. It limits a member's watchers."""
+
+
+def watchable(me: Peer) -> Peer:
+    """Return the record of a process that lets others detect its crash.
+
+    The flag is the bit above the random bits of the run ID, which 0.7 passes on but never sets. It
+    is in the record because a check also reaches members to which the watcher never had a stream.
+    """
+    return evolve(me, run_id=1 << RUN_ID_BITS | me.run_id % (1 << RUN_ID_BITS))
+
+
+def is_watchable(peer: Peer) -> bool:
+    """Return true if the record is a result of :func:`watchable`."""
+    return peer.run_id >> RUN_ID_BITS == 1
+
+
+# --- the watcher ------------------------------------------------------------------------------
+
+
+def follow_successor(state: State) -> None:
+    """Move the stream if another process is now the one to watch."""
+    watch = state.watch
+    if state.holds_streams and watch.changes != state.members.changes:
+        watch.changes = state.members.changes
+        if _process(_next_to_watch(state)) != _process(watch.peer):
+            watch.check_until = -inf  # rule 4
+            dial(state)
+
+
+def dial(state: State) -> None:
+    """Open a stream to the member to watch, in place of the current one."""
+    watch, peer = state.watch, _next_to_watch(state)
+    if _process(peer) != _process(watch.peer):
+        watch.redialled_at = -inf
+    watch.peer, watch.ticket = peer, None
+    if peer is not None:
+        watch.ticket, ping = state.next_sequence(), StreamPing(peer.name)
+        state.effects.append(SendRequest(watch.ticket, peer.address, peer.name, ping, hold=True))
+        _dial_after(state, RENEW_PERIODS)
+
+
+def on_stream_ended(state: State, ticket: int) -> None:
+    """Begin a check by dialling again."""
+    watch = state.watch
+    if ticket != watch.ticket:
+        return
+    if state.now < watch.redialled_at + state.config.probe_interval:  # rule 5
+        _dial_after(state, RETRY_PERIODS)
+        return
+    watch.redialled_at, watch.check_until = state.now, state.now + _timeout(state)
+    dial(state)
+
+
+def on_request_failed(state: State, ticket: int) -> None:
+    """During a check, ping the member that refused a stream, and go on to the next one."""
+    watch = state.watch
+    if ticket != watch.ticket or watch.peer is None:
+        return
+    if state.now >= watch.check_until:  # rule 1
+        _dial_after(state, RETRY_PERIODS)
+        return
+    watch.refused[watch.peer.name] = watch.peer
+    watch.refused_at, watch.check_until = state.now, state.now + _timeout(state)
+    _ping(state, watch.peer)
+    state.schedule.set((Due.CRASH_CHECK, 0), state.now + ACK_FRACTION * _timeout(state))
+    dial(state)
+
+
+def conclude_check(state: State) -> None:
+    """Accuse the members that refused, once it is clear that this member is not cut off."""
+    watch = state.watch
+    if state.heard >= watch.refused_at or state.members.others == 1:  # rule 2
+        for peer in watch.refused.values():
+            # If the member has refuted something or restarted since, this incarnation is outdated.
+            accusation = Suspect(peer.name, peer.incarnation, CRASHED)
+            on_update(state, accusation)
+            verify(state, accusation)
+    elif state.now < watch.check_until:
+        count = state.config.gossip_nodes
+        for peer in state.members.sample(count, state.random, without=watch.refused):
+            _ping(state, peer)
+        state.schedule.set((Due.CRASH_CHECK, 0), state.now + ACK_FRACTION * _timeout(state))
+        return
+    watch.refused.clear()
+    watch.changes = None
+
+
+def on_ack(state: State, source: Name) -> None:
+    """Cancel the check and the verification of a member that is evidently running (rule 2)."""
+    state.schedule.cancel((Due.CRASH_VERDICT, source))
+    if source in state.watch.refused:
+        _cancel_check(state)
+
+
+def on_pause(state: State) -> None:
+    """Cancel the check and all verifications, because acks may have been lost in the pause."""
+    _cancel_check(state)
+    for name in state.suspicions:
+        state.schedule.cancel((Due.CRASH_VERDICT, name))
+
+
+def _cancel_check(state: State) -> None:
+    watch = state.watch
+    watch.refused.clear()
+    watch.check_until, watch.changes = -inf, None
+
+
+def _dial_after(state: State, periods: int) -> None:
+    state.schedule.set((Due.WATCH, 0), state.now + periods * state.config.probe_interval)
+
+
+def _next_to_watch(state: State) -> Peer | None:
+    if state.has_left:
+        return None
+    skipped = 0
+    for peer in state.members.ring():
+        if _seems_crashed(state, peer.name):
+            skipped = 0
+        elif is_watchable(peer):
+            return peer
+        elif (skipped := skipped + 1) > SKIPPED_MAX:
+            break
+    return None
+
+
+def _process(peer: Peer | None) -> tuple[Name, Address, RunId] | None:
+    return None if peer is None else (peer.name, peer.address, peer.run_id)
+
+
+# --- every member -----------------------------------------------------------------------------
+
+
+def verify(state: State, accusation: Suspect | Dead) -> None:
+    """Ping a suspect that is said to have crashed, and pass the accusation on (rule 3)."""
+    name = accusation.name
+    suspicion = state.suspicions.get(name)
+    if accusation.accuser != CRASHED or suspicion is None or suspicion.is_crash:
+        return
+    peer = state.members.view[name]
+    if accusation.incarnation != peer.incarnation or not is_watchable(peer):
+        return
+    suspicion.is_crash = True
+    suspect = Suspect(name, peer.incarnation, CRASHED)
+    _ping(state, peer, suspect)
+    state.schedule.set((Due.CRASH_VERDICT, name), state.now + _timeout(state))
+    state.backlog.put(name, state.encode(suspect), Priority.DEATH)
+    state.watch.has_news = True
+
+
+def declare_dead(state: State, name: Name) -> None:
+    """End a verification that no ack has cancelled, unless the suspicion was refuted."""
+    suspicion = state.suspicions.get(name)
+    if suspicion is not None and suspicion.is_crash:
+        replace_record(state, evolve(state.members.view[name], health=Health.DEAD, accuser=CRASHED))
+        state.watch.has_news = True
+
+
+def gossip_to_next_survivor(state: State) -> None:
+    """Pass news of crashes along the ring: after a mass crash, random gossip reaches few."""
+    if state.watch.has_news:
+        state.watch.has_news = False
+        survivors = (one for one in state.members.ring() if not _seems_crashed(state, one.name))
+        if (peer := next(survivors, None)) is not None:
+            state.send(peer.address, Gossip(), recipient=peer.name)
+
+
+def _seems_crashed(state: State, name: Name) -> bool:
+    suspicion = state.suspicions.get(name)
+    return name in state.watch.refused or (suspicion is not None and suspicion.is_crash)
+
+
+def _timeout(state: State) -> float:
+    return state.awareness.scale * state.config.probe_timeout  # rule 7
+
+
+def _ping(state: State, peer: Peer, *items: Suspect) -> None:
+    """Send a ping without other gossip, whose transmissions are saved for the living."""
+    ping = Ping(state.next_sequence(), state.me, peer.name)
+    state.send_items(peer.address, peer.name, *items, message=ping)
