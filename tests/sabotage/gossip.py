@@ -11,14 +11,17 @@ import random
 import re
 import sys
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 import pytest
 from attrs import evolve, frozen
 
+from quorumkit._system import keep_alive
 from rumor._core import (
     anti_entropy,
     broadcasts,
+    crashes,
     isolation,
     join,
     lazy_push,
@@ -37,6 +40,7 @@ from rumor._core.schedule import Schedule
 from rumor._core.state import State
 from rumor._core.suspicion import Suspicion
 from rumor._core.swim import Swim
+from rumor._trio import stream_transport
 from tests.sabotage.rows import Named, Row, Verdict, broken
 from tests.simulation.gossip import Report, run
 from tests.simulation.gossip.scenarios.isolation import measure
@@ -530,6 +534,112 @@ def global_randomness(patch: pytest.MonkeyPatch) -> None:
         return [members.view[name] for name in names[:count]]
 
     patch.setattr(Members, "sample", sabotaged)
+
+
+# The seven rules of crash detection.
+
+
+def crash_test(name: str) -> Named:
+    """Return the watcher for a scripted simulation, which must fail."""
+    return Named(f"tests/simulation/test_rumor_crashes.py::test_{name}", "tests.sabotage.gossip")
+
+
+HELD_STREAMS = Named(
+    "tests/rumor/trio/test_sockets.py"
+    "::test_held_streams_have_no_keepalives_and_are_closed_in_children",
+    "tests.sabotage.gossip",
+)
+
+
+def _falsify_watch(patch: pytest.MonkeyPatch, function: str, field: str, value: float) -> None:
+    """Set a field of the watch before each call of a function."""
+    original = getattr(crashes, function)
+
+    def sabotaged(state: State, *arguments: object) -> None:
+        setattr(state.watch, field, value)
+        original(state, *arguments)
+
+    patch.setattr(crashes, function, sabotaged)
+
+
+@broken(crash_test("refusals_alone_start_no_check"))
+def refusal_starts_a_check(patch: pytest.MonkeyPatch) -> None:
+    """A refused stream counts as a crash, although no established stream has ended."""
+    _falsify_watch(patch, "on_request_failed", "check_until", inf)
+
+
+@broken(crash_test("an_ack_cancels_the_check"))
+def check_ignores_acks(patch: pytest.MonkeyPatch) -> None:
+    """A member that refuses streams is accused although it answers pings."""
+    patch.setattr(crashes, "on_ack", lambda *_: None)
+
+
+@broken(crash_test("a_watcher_that_hears_nobody_accuses_nobody"))
+def isolated_watcher_accuses(patch: pytest.MonkeyPatch) -> None:
+    """A watcher accuses although it has heard nobody since the refusals."""
+    _falsify_watch(patch, "conclude_check", "refused_at", -inf)
+
+
+@broken(crash_test("each_receiver_verifies_an_accusation"), Chaos("Refutation"))
+def crash_is_believed(patch: pytest.MonkeyPatch) -> None:
+    """The receiver of an accusation does not wait for the answer of the accused."""
+    verify = crashes.verify
+
+    def sabotaged(state: State, accusation: Dead) -> None:
+        verify(state, accusation)
+        crashes.declare_dead(state, accusation.name)
+
+    patch.setattr(crashes, "verify", sabotaged)
+
+
+@broken(crash_test("the_verdict_reaches_a_member_that_missed_the_accusation"))
+def crash_verdict_withheld(patch: pytest.MonkeyPatch) -> None:
+    """A member keeps the verdict to itself."""
+    withhold = lambda state, peer: updates.replace_record(state, peer, spread=False)
+    patch.setattr(crashes, "replace_record", withhold)
+
+
+@broken(crash_test("a_refutation_ends_the_check"))
+def check_outlasts_refutation(patch: pytest.MonkeyPatch) -> None:
+    """The check goes on when the watcher returns to a member that has refuted."""
+    follow_successor = crashes.follow_successor
+
+    def sabotaged(state: State) -> None:
+        until = state.watch.check_until
+        follow_successor(state)
+        state.watch.check_until = until
+
+    patch.setattr(crashes, "follow_successor", sabotaged)
+
+
+@broken(crash_test("a_proxy_that_closes_each_stream_causes_no_storm"))
+def unlimited_redials(patch: pytest.MonkeyPatch) -> None:
+    """Each stream that ends is replaced at once."""
+    _falsify_watch(patch, "on_stream_ended", "redialled_at", -inf)
+
+
+@broken(HELD_STREAMS)
+def held_stream_is_inherited(patch: pytest.MonkeyPatch) -> None:
+    """A forked child keeps the stream open after the member has crashed."""
+    patch.setattr(stream_transport, "close_in_children", lambda _: None)
+
+
+@broken(HELD_STREAMS)
+def held_stream_has_keepalives(patch: pytest.MonkeyPatch) -> None:
+    """TCP keepalives let a reject rule end the stream."""
+    hold = stream_transport._hold
+
+    async def sabotaged(stream: Any) -> None:
+        keep_alive(stream)
+        await hold(stream)
+
+    patch.setattr(stream_transport, "_hold", sabotaged)
+
+
+@broken(crash_test("a_slow_member_waits_longer_for_the_ack"))
+def crash_timeout_ignores_local_health(patch: pytest.MonkeyPatch) -> None:
+    """A member that knows that it is slow gives the accused no more time."""
+    patch.setattr(crashes, "_timeout", lambda state: state.config.probe_timeout)
 
 
 ROWS: dict[str, Row] = {row.name: row for row in list(vars().values()) if isinstance(row, Row)}

@@ -140,7 +140,7 @@ def conclude_check(state: State) -> None:
     if state.heard >= watch.refused_at or state.members.others == 1:  # rule 2
         for peer in watch.refused.values():
             # If the member has refuted something or restarted since, this incarnation is outdated.
-            accusation = Suspect(peer.name, peer.incarnation, CRASHED)
+            accusation = _accusation(peer)
             on_update(state, accusation)
             verify(state, accusation)
     elif state.now < watch.check_until:
@@ -156,21 +156,10 @@ def conclude_check(state: State) -> None:
 def on_ack(state: State, source: Name) -> None:
     """Cancel the check and the verification of a member that is evidently running (rule 2)."""
     state.schedule.cancel((Due.CRASH_VERDICT, source))
-    if source in state.watch.refused:
-        _cancel_check(state)
-
-
-def on_pause(state: State) -> None:
-    """Cancel the check and all verifications, because acks may have been lost in the pause."""
-    _cancel_check(state)
-    for name in state.suspicions:
-        state.schedule.cancel((Due.CRASH_VERDICT, name))
-
-
-def _cancel_check(state: State) -> None:
     watch = state.watch
-    watch.refused.clear()
-    watch.check_until, watch.changes = -inf, None
+    if source in watch.refused:
+        watch.refused.clear()
+        watch.check_until, watch.changes = -inf, None
 
 
 def _dial_after(state: State, periods: int) -> None:
@@ -208,11 +197,16 @@ def verify(state: State, accusation: Suspect | Dead) -> None:
     if accusation.incarnation != peer.incarnation or not is_watchable(peer):
         return
     suspicion.is_crash = True
-    suspect = Suspect(name, peer.incarnation, CRASHED)
-    _ping(state, peer, suspect)
-    state.schedule.set((Due.CRASH_VERDICT, name), state.now + _timeout(state))
-    state.backlog.put(name, state.encode(suspect), Priority.DEATH)
+    _ask_accused(state, peer)
+    state.backlog.put(name, state.encode(_accusation(peer)), Priority.DEATH)
     state.watch.has_news = True
+
+
+def on_pause(state: State) -> None:
+    """Restart all verifications, because their acks may have been lost in this member's pause."""
+    for name in state.suspicions:
+        if _seems_crashed(state, name) and (Due.CRASH_VERDICT, name) in state.schedule:
+            _ask_accused(state, state.members.view[name])
 
 
 def declare_dead(state: State, name: Name) -> None:
@@ -230,6 +224,15 @@ def gossip_to_next_survivor(state: State) -> None:
         survivors = (one for one in state.members.ring() if not _seems_crashed(state, one.name))
         if (peer := next(survivors, None)) is not None:
             state.send(peer.address, Gossip(), recipient=peer.name)
+
+
+def _ask_accused(state: State, peer: Peer) -> None:
+    _ping(state, peer, _accusation(peer))
+    state.schedule.set((Due.CRASH_VERDICT, peer.name), state.now + _timeout(state))
+
+
+def _accusation(peer: Peer) -> Suspect:
+    return Suspect(peer.name, peer.incarnation, CRASHED)
 
 
 def _seems_crashed(state: State, name: Name) -> bool:

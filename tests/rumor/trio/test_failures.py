@@ -5,15 +5,28 @@ from __future__ import annotations
 import pytest
 import trio
 
-from rumor import Failed
+from rumor import Config, Failed
 from tests.rumor.trio.watched import open_cluster
+
+BY_PROBES = Config(crash_detection=False)
+
+
+@pytest.mark.parametrize("survivors", [3, 29])
+async def test_all_know_of_crashes_within_a_second(autojump_clock, survivors):
+    """Of 30 members one dies, or nearly all."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(30)
+        await cluster.kill(*members[survivors:])
+        await trio.sleep(1)
+
+        assert {len(one.only(Failed)) for one in members[:survivors]} == {30 - survivors}
 
 
 @pytest.mark.parametrize("survivors", [1, 3])
 async def test_the_survivors_of_a_mass_failure_do_not_slow_down(autojump_clock, survivors):
     """Of 30 members nearly all die at once; one round of probes and one suspicion are enough."""
     async with open_cluster() as cluster:
-        members = await cluster.boot(30)
+        members = await cluster.boot(30, config=BY_PROBES)
         await cluster.kill(*members[survivors:])
         await trio.sleep(66)
 
@@ -26,7 +39,7 @@ async def test_all_members_report_a_crash_together(autojump_clock):
     async with open_cluster() as cluster:
         members = await cluster.boot(50)
         for crashes in range(1, 11):
-            doomed = await cluster.start(49 + crashes)
+            doomed = await cluster.start(49 + crashes, config=BY_PROBES)
             await trio.sleep(5)
             await cluster.kill(doomed)
             while all(len(one.only(Failed)) < crashes for one in members):  # noqa: ASYNC110
