@@ -94,7 +94,8 @@ def change_without_an_event(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(records, "_report", nothing)
 
 
-@broken(simulated("RecordMemory"))
+# The run must be long enough to fill the outbox; otherwise only the lack of convergence shows.
+@broken(Chaos("RecordMemory", lambda seed, **_: record_chaos.run(seed, nodes=3, periods=300)))
 def outbox_without_a_limit(patch: pytest.MonkeyPatch) -> None:
     """Changes stay in the outbox, which grows with each of them."""
     patch.setattr(records, "WINDOW", 1 << 60)
