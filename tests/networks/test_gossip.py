@@ -1,4 +1,4 @@
-"""Crash detection against real firewalls, proxies and forks. ann watches bob, the victim."""
+"""Crash detection against real firewalls, proxies and forks. ann monitors bob, the victim."""
 
 from __future__ import annotations
 
@@ -60,16 +60,16 @@ def start(host, *options):
         return host.python(PROGRAMS, "member", host.name, host.ip, *options)
 
 
-def wait_watched(host):
+def wait_monitored(host):
     """Wait until the host has an inbound stream that stays open."""
 
-    def is_watched():
+    def is_monitored():
         command = ("ss", "-Htn", "state", "established", f"sport = :{PORT}")
         streams = run_at(host, *command)
         time.sleep(0.3)
         return streams and streams == run_at(host, *command)
 
-    assert wait_until(is_watched, SECONDS_MAX)
+    assert wait_until(is_monitored, SECONDS_MAX)
 
 
 class Cluster:
@@ -93,7 +93,7 @@ class Cluster:
     def start_bob(self, *options):
         with printing("Joined bob", *self.others):
             self.process = start(self.bob, *self.options, *options)
-        wait_watched(self.bob)
+        wait_monitored(self.bob)
 
     def crash_bob(self):
         with printing("Failed bob", *self.others):
@@ -135,7 +135,7 @@ def test_reset_streams_and_a_dead_proxy_are_no_crashes(site):
         with firewall(cluster.bob, rule):
             cluster.proxy.send_signal(signal.SIGUSR1)
             cluster.assert_no_failure()
-        wait_watched(cluster.bob)
+        wait_monitored(cluster.bob)
     cluster.crash_bob()
     cluster.start_bob()
     cluster.proxy.kill()
@@ -148,7 +148,7 @@ def test_a_member_returns_after_a_double_fault(site):
     """Its proxy dies while it is paused, or while its datagrams are not forwarded either."""
     cluster = Cluster(site, "hidden")
     for fault in (cluster.paused(), firewall(cluster.bob, REJECT_UDP)):
-        wait_watched(cluster.bob)
+        wait_monitored(cluster.bob)
         with printing("Joined bob", *cluster.others), fault:
             with printing("Failed bob", *cluster.others):
                 cluster.proxy.kill()

@@ -551,12 +551,12 @@ HELD_STREAMS = Named(
 )
 
 
-def _falsify_watch(patch: pytest.MonkeyPatch, function: str, field: str, value: float) -> None:
-    """Set a field of the watch before each call of a function."""
+def _falsify_monitor(patch: pytest.MonkeyPatch, function: str, field: str, value: float) -> None:
+    """Set a field of the monitor before each call of a function."""
     original = getattr(crashes, function)
 
     def sabotaged(state: State, *arguments: object) -> None:
-        setattr(state.watch, field, value)
+        setattr(state.monitor, field, value)
         original(state, *arguments)
 
     patch.setattr(crashes, function, sabotaged)
@@ -565,7 +565,7 @@ def _falsify_watch(patch: pytest.MonkeyPatch, function: str, field: str, value: 
 @broken(crash_test("refusals_alone_start_no_check"))
 def refusal_starts_a_check(patch: pytest.MonkeyPatch) -> None:
     """A refused stream counts as a crash, although no established stream has ended."""
-    _falsify_watch(patch, "on_request_failed", "check_until", inf)
+    _falsify_monitor(patch, "on_request_failed", "check_until", inf)
 
 
 @broken(crash_test("an_ack_cancels_the_check"))
@@ -574,10 +574,10 @@ def check_ignores_acks(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(crashes, "on_ack", lambda *_: None)
 
 
-@broken(crash_test("a_watcher_that_hears_nobody_accuses_nobody"))
-def isolated_watcher_accuses(patch: pytest.MonkeyPatch) -> None:
-    """A watcher accuses although it has heard nobody since the refusals."""
-    _falsify_watch(patch, "conclude_check", "refused_at", -inf)
+@broken(crash_test("a_monitor_that_hears_nobody_accuses_nobody"))
+def isolated_monitor_accuses(patch: pytest.MonkeyPatch) -> None:
+    """A monitor accuses although it has heard nobody since the refusals."""
+    _falsify_monitor(patch, "conclude_check", "refused_at", -inf)
 
 
 @broken(crash_test("each_receiver_verifies_an_accusation"), Chaos("Refutation"))
@@ -601,13 +601,13 @@ def crash_verdict_withheld(patch: pytest.MonkeyPatch) -> None:
 
 @broken(crash_test("a_refutation_ends_the_check"))
 def check_outlasts_refutation(patch: pytest.MonkeyPatch) -> None:
-    """The check goes on when the watcher returns to a member that has refuted."""
+    """The check goes on when the monitor returns to a member that has refuted."""
     follow_successor = crashes.follow_successor
 
     def sabotaged(state: State) -> None:
-        until = state.watch.check_until
+        until = state.monitor.check_until
         follow_successor(state)
-        state.watch.check_until = until
+        state.monitor.check_until = until
 
     patch.setattr(crashes, "follow_successor", sabotaged)
 
@@ -615,7 +615,7 @@ def check_outlasts_refutation(patch: pytest.MonkeyPatch) -> None:
 @broken(crash_test("a_proxy_that_closes_each_stream_causes_no_storm"))
 def unlimited_redials(patch: pytest.MonkeyPatch) -> None:
     """Each stream that ends is replaced at once."""
-    _falsify_watch(patch, "on_stream_ended", "redialled_at", -inf)
+    _falsify_monitor(patch, "on_stream_ended", "redialled_at", -inf)
 
 
 @broken(HELD_STREAMS)

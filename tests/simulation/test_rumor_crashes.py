@@ -17,7 +17,7 @@ from tests.simulation.gossip.world import World
 
 
 def settled(names: str = "abcdef", seed: int = 0) -> World:
-    """Return a cluster in which each member watches the next letter."""
+    """Return a cluster in which each member monitors the next letter."""
     world = World(Random(seed))
     world.start_settled(names)
     world.run(3)
@@ -40,7 +40,7 @@ def test_all_know_of_crashes_within_a_second(size, survivors):
     assert all(measure_crash((size, survivors, seed))[1] < 1 for seed in range(3))
 
 
-def test_the_watch_outlasts_renewals_and_a_proxy_restart():
+def test_the_monitor_outlasts_renewals_and_a_proxy_restart():
     world = settled()
     world.run(130)
     world.stop_proxy("b")
@@ -82,7 +82,7 @@ def test_an_ack_cancels_the_check():
     assert world.counts["suspected"] == 0
 
 
-def test_a_watcher_that_hears_nobody_accuses_nobody():
+def test_a_monitor_that_hears_nobody_accuses_nobody():
     """Rule 2: its own firewall resets its stream and rejects everything."""
     world = settled()
     world.close_streams("b")
@@ -102,7 +102,7 @@ def test_each_receiver_verifies_an_accusation(kind):
 
 
 def test_the_verdict_reaches_a_member_that_missed_the_accusation():
-    """Rule 3: the watcher spreads it although it has heard nothing since it accused."""
+    """Rule 3: the monitor spreads it although it has heard nothing since it accused."""
     world = settled("abc")
     world.crash("b")
     world.run(0.05)
@@ -114,7 +114,7 @@ def test_the_verdict_reaches_a_member_that_missed_the_accusation():
 
 
 def test_a_refutation_ends_the_check():
-    """Rule 4: only the watcher cannot reach its successor, which hears of that from the others."""
+    """Rule 4: only the monitor cannot reach its successor, which hears of that from the others."""
     world = settled()
     world.close_streams("b")
     world.network.cuts, world.network.rejects = {("a", "b")}, True

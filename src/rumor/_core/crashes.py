@@ -4,20 +4,20 @@ When a process dies, its host closes its sockets. A pause, a lost packet or a fi
 close an idle stream. So the end of the stream starts a *check*, which needs none of SWIM's long
 timeouts. JGroups (``FD_SOCK``) and Hazelcast use the same signal.
 
-    watcher                       successor
+    monitor                       successor
       │ StreamPing ───────────────► │    answered; both ends keep the stream open
       │ ◄────────────── stream ends ✗
       │ StreamPing ──────────────── ✗    refused; the next successor is tried, until one answers
       │ Ping ────────────────────── ✗    no ack
 
-The watcher then suspects the members that refused, in the name of :data:`CRASHED`. Every member
+The monitor then suspects the members that refused, in the name of :data:`CRASHED`. Every member
 *verifies* such an accusation: it pings the accused, and declares it dead after ``probe_timeout``.
 The ordinary suspicion runs meanwhile, so abandoning a check or a verification only costs time.
 
 A wrong accusation is worse than a slow one, hence these rules:
 
 1. Only the end of an established stream starts a check. Firewalls refuse connections, too.
-2. An ack cancels the check. A watcher that hears nobody accuses nobody, unless the cluster has only
+2. An ack cancels the check. A monitor that hears nobody accuses nobody, unless the cluster has only
    two members.
 3. Every receiver verifies the verdict itself, so it is never withheld.
 4. A refutation ends the check. Otherwise the member would be accused again and again.
@@ -62,118 +62,118 @@ RETRY_PERIODS = 10
 """Protocol periods until the next attempt if no stream could be held."""
 
 ACK_FRACTION = 0.2
-"""The fraction of the probe timeout for which the watcher waits for an ack before it accuses."""
+"""The fraction of the probe timeout for which the monitor waits for an ack before it accuses."""
 
 SKIPPED_MAX = 8
-"""The most unwatchable members in a row that a watcher skips. It limits a member's watchers."""
+"""The most members in a row that a monitor skips. This limits the monitors of each member."""
 
 
-def watchable(me: Peer) -> Peer:
+def monitorable(me: Peer) -> Peer:
     """Return the record of a process that lets others detect its crash.
 
     The flag is the bit above the random bits of the run ID, which 0.7 passes on but never sets. It
-    is in the record because a check also reaches members to which the watcher never had a stream.
+    is in the record because a check also reaches members to which the monitor never had a stream.
     """
     return evolve(me, run_id=1 << RUN_ID_BITS | me.run_id % (1 << RUN_ID_BITS))
 
 
-def is_watchable(peer: Peer) -> bool:
-    """Return true if the record is a result of :func:`watchable`."""
+def is_monitorable(peer: Peer) -> bool:
+    """Return true if the record is a result of :func:`monitorable`."""
     return peer.run_id >> RUN_ID_BITS == 1
 
 
-# --- the watcher ------------------------------------------------------------------------------
+# --- the monitor ------------------------------------------------------------------------------
 
 
 def follow_successor(state: State) -> None:
-    """Move the stream if another process is now the one to watch."""
-    watch = state.watch
-    if state.holds_streams and watch.changes != state.members.changes:
-        watch.changes = state.members.changes
-        if _process(_next_to_watch(state)) != _process(watch.peer):
-            watch.check_until = -inf  # rule 4
+    """Move the stream if another process is now the one to monitor."""
+    monitor = state.monitor
+    if state.holds_streams and monitor.changes != state.members.changes:
+        monitor.changes = state.members.changes
+        if _process(_next_to_monitor(state)) != _process(monitor.peer):
+            monitor.check_until = -inf  # rule 4
             dial(state)
 
 
 def dial(state: State) -> None:
-    """Open a stream to the member to watch, in place of the current one."""
-    watch, peer = state.watch, _next_to_watch(state)
-    if _process(peer) != _process(watch.peer):
-        watch.redialled_at = -inf
-    watch.peer, watch.ticket = peer, None
+    """Open a stream to the member to monitor, in place of the current one."""
+    monitor, peer = state.monitor, _next_to_monitor(state)
+    if _process(peer) != _process(monitor.peer):
+        monitor.redialled_at = -inf
+    monitor.peer, monitor.ticket = peer, None
     if peer is not None:
-        watch.ticket, ping = state.next_sequence(), StreamPing(peer.name)
-        state.effects.append(SendRequest(watch.ticket, peer.address, peer.name, ping, hold=True))
+        monitor.ticket, ping = state.next_sequence(), StreamPing(peer.name)
+        state.effects.append(SendRequest(monitor.ticket, peer.address, peer.name, ping, hold=True))
         _dial_after(state, RENEW_PERIODS)
 
 
 def on_stream_ended(state: State, ticket: int) -> None:
     """Begin a check by dialling again."""
-    watch = state.watch
-    if ticket != watch.ticket:
+    monitor = state.monitor
+    if ticket != monitor.ticket:
         return
-    if state.now < watch.redialled_at + state.config.probe_interval:  # rule 5
+    if state.now < monitor.redialled_at + state.config.probe_interval:  # rule 5
         _dial_after(state, RETRY_PERIODS)
         return
-    watch.redialled_at, watch.check_until = state.now, state.now + _timeout(state)
+    monitor.redialled_at, monitor.check_until = state.now, state.now + _timeout(state)
     dial(state)
 
 
 def on_request_failed(state: State, ticket: int) -> None:
     """During a check, ping the member that refused a stream, and go on to the next one."""
-    watch = state.watch
-    if ticket != watch.ticket or watch.peer is None:
+    monitor = state.monitor
+    if ticket != monitor.ticket or monitor.peer is None:
         return
-    if state.now >= watch.check_until:  # rule 1
+    if state.now >= monitor.check_until:  # rule 1
         _dial_after(state, RETRY_PERIODS)
         return
-    watch.refused[watch.peer.name] = watch.peer
-    watch.refused_at, watch.check_until = state.now, state.now + _timeout(state)
-    _ping(state, watch.peer)
+    monitor.refused[monitor.peer.name] = monitor.peer
+    monitor.refused_at, monitor.check_until = state.now, state.now + _timeout(state)
+    _ping(state, monitor.peer)
     state.schedule.set((Due.CRASH_CHECK, 0), state.now + ACK_FRACTION * _timeout(state))
     dial(state)
 
 
 def conclude_check(state: State) -> None:
     """Accuse the members that refused, once it is clear that this member is not cut off."""
-    watch = state.watch
-    if state.heard >= watch.refused_at or state.members.others == 1:  # rule 2
-        for peer in watch.refused.values():
+    monitor = state.monitor
+    if state.heard >= monitor.refused_at or state.members.others == 1:  # rule 2
+        for peer in monitor.refused.values():
             # If the member has refuted something or restarted since, this incarnation is outdated.
             accusation = _accusation(peer)
             on_update(state, accusation)
             verify(state, accusation)
-    elif state.now < watch.check_until:
+    elif state.now < monitor.check_until:
         count = state.config.gossip_nodes
-        for peer in state.members.sample(count, state.random, without=watch.refused):
+        for peer in state.members.sample(count, state.random, without=monitor.refused):
             _ping(state, peer)
         state.schedule.set((Due.CRASH_CHECK, 0), state.now + ACK_FRACTION * _timeout(state))
         return
-    watch.refused.clear()
-    watch.changes = None
+    monitor.refused.clear()
+    monitor.changes = None
 
 
 def on_ack(state: State, source: Name) -> None:
     """Cancel the check and the verification of a member that is evidently running (rule 2)."""
     state.schedule.cancel((Due.CRASH_VERDICT, source))
-    watch = state.watch
-    if source in watch.refused:
-        watch.refused.clear()
-        watch.check_until, watch.changes = -inf, None
+    monitor = state.monitor
+    if source in monitor.refused:
+        monitor.refused.clear()
+        monitor.check_until, monitor.changes = -inf, None
 
 
 def _dial_after(state: State, periods: int) -> None:
-    state.schedule.set((Due.WATCH, 0), state.now + periods * state.config.probe_interval)
+    state.schedule.set((Due.MONITOR, 0), state.now + periods * state.config.probe_interval)
 
 
-def _next_to_watch(state: State) -> Peer | None:
+def _next_to_monitor(state: State) -> Peer | None:
     if state.has_left:
         return None
     skipped = 0
     for peer in state.members.ring():
         if _seems_crashed(state, peer.name):
             skipped = 0
-        elif is_watchable(peer):
+        elif is_monitorable(peer):
             return peer
         elif (skipped := skipped + 1) > SKIPPED_MAX:
             break
@@ -194,12 +194,12 @@ def verify(state: State, accusation: Suspect | Dead) -> None:
     if accusation.accuser != CRASHED or suspicion is None or suspicion.is_crash:
         return
     peer = state.members.view[name]
-    if accusation.incarnation != peer.incarnation or not is_watchable(peer):
+    if accusation.incarnation != peer.incarnation or not is_monitorable(peer):
         return
     suspicion.is_crash = True
     _ask_accused(state, peer)
     state.backlog.put(name, state.encode(_accusation(peer)), Priority.DEATH)
-    state.watch.has_news = True
+    state.monitor.has_news = True
 
 
 def on_pause(state: State) -> None:
@@ -214,13 +214,13 @@ def declare_dead(state: State, name: Name) -> None:
     suspicion = state.suspicions.get(name)
     if suspicion is not None and suspicion.is_crash:
         replace_record(state, evolve(state.members.view[name], health=Health.DEAD, accuser=CRASHED))
-        state.watch.has_news = True
+        state.monitor.has_news = True
 
 
 def gossip_to_next_survivor(state: State) -> None:
     """Pass news of crashes along the ring: after a mass crash, random gossip reaches few."""
-    if state.watch.has_news:
-        state.watch.has_news = False
+    if state.monitor.has_news:
+        state.monitor.has_news = False
         survivors = (one for one in state.members.ring() if not _seems_crashed(state, one.name))
         if (peer := next(survivors, None)) is not None:
             state.send(peer.address, Gossip(), recipient=peer.name)
@@ -237,7 +237,7 @@ def _accusation(peer: Peer) -> Suspect:
 
 def _seems_crashed(state: State, name: Name) -> bool:
     suspicion = state.suspicions.get(name)
-    return name in state.watch.refused or (suspicion is not None and suspicion.is_crash)
+    return name in state.monitor.refused or (suspicion is not None and suspicion.is_crash)
 
 
 def _timeout(state: State) -> float:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 import trio
 
-from rumor import Config, Failed
+from rumor import Config, Failed, Restarted, Suspected
+from rumor._config import Tuning
 from tests.rumor.trio.watched import open_cluster
 
 BY_PROBES = Config(crash_detection=False)
@@ -47,3 +50,29 @@ async def test_all_members_report_a_crash_together(autojump_clock):
             await trio.sleep(2)
 
             assert [crashes] * 50 == [len(one.only(Failed)) for one in members]
+
+
+@pytest.mark.parametrize("downtime", [0, 0.05, 0.3])
+async def test_a_quick_restart_is_no_failure(autojump_clock, downtime):
+    """The block exits without `leave`. Only a process that is gone is ever suspected."""
+    async with open_cluster() as cluster:
+        *members, last = await cluster.boot(5)
+        gone = last.agent.members["m4"].run_id
+        await cluster.kill(last)
+        await trio.sleep(downtime)
+        await cluster.start(4, random=Random(99))
+        await trio.sleep(10)
+
+        for one in members:
+            assert (len(one.only(Restarted)), one.only(Failed)) == (1, [])
+            assert all(event.member.run_id == gone for event in one.only(Suspected))
+
+
+async def test_a_member_with_too_many_monitors_is_not_accused(autojump_clock):
+    """All six others monitor it, and it closes the streams for which it has no room."""
+    async with open_cluster() as cluster:
+        members = await cluster.boot(6, config=BY_PROBES)
+        await cluster.start(6, config=Config(tuning=Tuning(exchanges_max=2)))
+        await trio.sleep(70)
+
+        assert not any(one.only(Suspected) for one in members)
