@@ -541,7 +541,7 @@ def global_randomness(patch: pytest.MonkeyPatch) -> None:
 
 def crash_test(name: str) -> Named:
     """Return the watcher for a scripted simulation, which must fail."""
-    return Named(f"tests/simulation/test_rumor_crashes.py::test_{name}", "tests.sabotage.gossip")
+    return named(f"test_crashes.py::test_{name}")
 
 
 HELD_STREAMS = Named(
