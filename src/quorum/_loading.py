@@ -11,7 +11,10 @@ from quorum.errors import ConfigError
 
 
 def load_object(target: str) -> object:
-    """Return a new instance of `module:Class`; raise `ConfigError` if it cannot be loaded."""
+    """Return a new instance of `module:Class`; raise `ConfigError` if it cannot be loaded.
+
+    Provisional: this may change in any release.
+    """
     if "" not in sys.path and str(Path.cwd()) not in sys.path:
         sys.path.insert(0, str(Path.cwd()))  # `python -m` does this, but an installed command not
     try:

@@ -64,7 +64,10 @@ def check_seed(seed: Seed) -> Seed:
 
 
 def seed_text(seed: Seed) -> str:
-    """Format a seed for logs and error messages."""
+    """Format a seed for logs and error messages.
+
+    Provisional: this may change in any release.
+    """
     if callable(seed):
         return getattr(seed, "__qualname__", type(seed).__qualname__)
     return seed if isinstance(seed, str) else format_address(seed)

@@ -107,7 +107,10 @@ def pack(records: Iterable[Record]) -> bytes:
 
 
 def members_in_snapshot(data: bytes) -> dict[Name, Address]:
-    """Return the members that an agent's snapshot file lists, or raise `ProtocolError`."""
+    """Return the members that an agent's snapshot file lists, or raise `ProtocolError`.
+
+    Provisional: this may change in any release.
+    """
     return read(data).members
 
 

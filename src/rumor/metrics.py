@@ -71,7 +71,10 @@ def exported(agent: Agent | AgentProperties[Any], registry: CollectorRegistry) -
 def families(
     agent: Name, statistics: AgentStatistics, *, prefix: str = "rumor_"
 ) -> Iterator[Metric]:
-    """Convert an agent's statistics to metrics whose names begin with `prefix`."""
+    """Convert an agent's statistics to metrics whose names begin with `prefix`.
+
+    Provisional: this may change in any release.
+    """
     swim = attrs.asdict(statistics.swim)
     members = GaugeMetricFamily(
         f"{prefix}members", "Agents that gossip knows.", labels=("agent", "health")

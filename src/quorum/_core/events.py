@@ -155,6 +155,8 @@ class UpgradeProposed:
     """A request to switch the cluster to this version of the state machine.
 
     Answered by `Admit` with the index of the version entry, or by `Refuse`.
+
+    Provisional: this may change in any release.
     """
 
     tag: Tag
@@ -191,7 +193,10 @@ class EntriesApplied:
 
 @frozen
 class Digested:
-    """The driver has taken a digest of the state machine (see `extensions.comparison`)."""
+    """The driver has taken a digest of the state machine (see `extensions.comparison`).
+
+    Provisional: this may change in any release.
+    """
 
     digest: Digest
     environment: str = ""
@@ -243,24 +248,36 @@ class SnapshotSent:
 
 @frozen
 class StateDiscarded:
-    """The state machine's state is wrong, and the log cannot repair it (`extensions.repair`)."""
+    """The state machine's state is wrong, and the log cannot repair it (`extensions.repair`).
+
+    Provisional: this may change in any release.
+    """
 
 
 @frozen
 class StateBackedUp:
-    """An outvoted server's state has been backed up, so a repair may replace it."""
+    """An outvoted server's state has been backed up, so a repair may replace it.
+
+    Provisional: this may change in any release.
+    """
 
 
 @frozen
 class RoomChanged:
-    """The disk has filled up or has space again. A leader with a full disk rejects commands."""
+    """The disk has filled up or has space again. A leader with a full disk rejects commands.
+
+    Provisional: this may change in any release.
+    """
 
     is_full: bool
 
 
 @frozen
 class StateAccepted:
-    """An operator has declared an outvoted server's state authoritative."""
+    """An operator has declared an outvoted server's state authoritative.
+
+    Provisional: this may change in any release.
+    """
 
 
 Event: TypeAlias = (

@@ -16,7 +16,8 @@ Reading order:
 2. The thesis: `transfer` (3.10), `forwarding` (6.2) and `reads` (6.4), on which `lease` builds.
 3. The contract with a driver: `events`, `effects`, and `durability`, which holds messages until the
    disk has synced.
-4. Our own additions, in `extensions`. The rules above can be read without them.
+4. Our own additions, in `extensions`. The rules above call them in places, mostly for server IDs,
+   which decide whose vote counts.
 """
 
 from __future__ import annotations
