@@ -26,7 +26,7 @@ RUN_WITHOUT_MARKERS = {
     ("extending.md", "python"),  # test_docs_extending.py
 }
 README_COMMANDS = ("demo command", "test command", "long test command")
-"""`.ci/run` runs the tests with these words, and `test_demo.py` runs the demo."""
+"""`.ci/run` runs the tests with these words, and `test_distributions.py` runs the demo."""
 TESTS = [
     path.read_text()
     for folder in ("tests/docs", "tests/examples", "tests/project", "apps/*/tests")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ast
+import os
 import re
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -70,6 +72,25 @@ def test_linters_report_no_problems(command):
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.lint
+@pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
+def test_the_github_workflows_are_valid():
+    """The release workflow runs too rarely to reveal a mistake in time."""
+    subprocess.run(["actionlint"], cwd=ROOT, check=True)
+
+
+@pytest.mark.lint
+@pytest.mark.parametrize("package", ["quorum", "rumor", "catalog"])
+def test_all_public_names_have_declared_types(package):
+    """Type checkers infer undeclared types differently, so annotate public attributes too."""
+    line = [sys.executable, "-m", "pyright", "--verifytypes", package, "--ignoreexternal"]
+    environment = os.environ | {
+        "PATH": str(Path(sys.executable).parent),  # pyright finds packages through `python`
+        "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1",  # do not look for a newer release
+    }
+    subprocess.run(line, cwd=ROOT, env=environment, check=True)
 
 
 @pytest.mark.lint

@@ -23,7 +23,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parents[2]
+from tests.systems.distributions import APPLICATIONS, ROOT, build
+
 UV: Final = (sys.executable, "-m", "uv", "--quiet")
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.14t", "3.15")
 RESOLUTIONS: Final = {"newest": "highest", "lowest": "lowest-direct"}
@@ -35,7 +36,6 @@ NOT_FREE_THREADED: Final = (
     "pysqlite3-binary",
 )
 """These have no wheels for a free-threaded Python, so the tests that need them are skipped."""
-APPLICATIONS: Final = ("apps/agent", "apps/balancer", "apps/patroni", "apps/sqlite")
 LIBRARY_TESTS: Final = ("tests", "--ignore=tests/project/test_benchmarks.py")
 """The arguments of pytest for all that needs no application. Some benchmarks run the agent."""
 QUICK: Final = (
@@ -99,13 +99,13 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def lock() -> int:
-    """Pin everything that the tests, the linters and Sphinx use.
+    """Pin everything that the tests, the linters, Sphinx and the build use.
 
     Existing pins are kept if they are still allowed. Delete a line or the file to get newer ones.
     """
     command = [
         *UV, "pip", "compile", "--universal", "--python-version", PYTHONS[0], "--all-extras",
-        "--group", "test", "--group", "lint", "--group", "docs",
+        "--group", "test", "--group", "lint", "--group", "docs", "--group", "release",
         "--no-annotate", "--no-emit-index-url",
         "--custom-compile-command", "python -m tests.systems.versions --lock",
         "--no-emit-package", "quorumkit", "--no-emit-package", "quorumkit-balancer",
@@ -150,17 +150,11 @@ def check_wheel(python: str, tests: list[str]) -> str:
     """
     with TemporaryDirectory(prefix="quorumkit-") as directory:
         interpreter, dist = Path(directory, "bin", "python"), Path(directory, "dist")
-        builds: dict[str, list[object]] = {
-            f"the build of {one} failed": [*UV, "build", "-o", dist, one]
-            for one in (".", *APPLICATIONS)
-        }
-        if (outcome := follow(builds)) != "passed":
-            return outcome
+        build(dist)
         (wheel,), excluded = dist.glob("quorumkit-*.whl"), Path(directory, "excluded.txt")
         excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))
         install = [*UV, "pip", "install", "--python", interpreter, "--only-binary=:all:", wheel]
         steps: dict[str, list[object]] = {
-            "twine failed": [*UV, "tool", "run", "twine", "check", "--strict", *dist.glob("q*")],
             f"there is no python{python}": new_environment(python, directory),
             "the installation failed": install,
         }
