@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 import trio
 
@@ -64,14 +64,14 @@ V = TypeVar("V")
 class Held(facades.HeldFacade[AsyncioCallers]):
     """A held lock; see `catalog.Held`."""
 
-    write = awaited(locks.Held.write)
+    write: Final = awaited(locks.Held.write)
 
 
 class LiveSession(facades.SessionFacade[AsyncioCallers]):
     """An automatically renewed session; see `catalog.LiveSession`."""
 
-    lock = context(locks.LiveSession.lock, Held)
-    slot = context(locks.LiveSession.slot, Held)
+    lock: Final = context(locks.LiveSession.lock, Held)
+    slot: Final = context(locks.LiveSession.slot, Held)
 
 
 class KeptRow(facades.KeptRowFacade[AsyncioCallers, T]):
@@ -217,41 +217,41 @@ class Catalog(Facade[AsyncioCallers, R_co]):
         """
         return _keep(self, command, row, exclusive=exclusive)
 
-    backup = awaited(api.Catalog.backup, writes=False)
-    members = awaited(api.Catalog.members, writes=False)
-    info = awaited(api.Catalog.info, writes=False)
-    register = awaited(api.Catalog.register)
-    deregister = awaited(api.Catalog.deregister)
-    drain = awaited(api.Catalog.drain)
-    maintain = awaited(api.Catalog.maintain)
-    register_check = awaited(api.Catalog.register_check)
-    deregister_check = awaited(api.Catalog.deregister_check)
-    heartbeat = awaited(api.Catalog.heartbeat)
-    lookup = awaited(api.Catalog.lookup, writes=False)
-    wait_change = awaited(api.Catalog.wait_change, writes=False)
-    services = awaited(api.Catalog.services, writes=False)
-    nodes = awaited(api.Catalog.nodes, writes=False)
-    get = awaited(api.Catalog.get, writes=False)
-    keys = awaited(api.Catalog.keys, writes=False)
-    items = awaited(api.Catalog.items, writes=False)
-    put = awaited(api.Catalog.put)
-    delete = awaited(api.Catalog.delete)
-    transact = awaited(api.Catalog.transact)
-    create_session = awaited(api.Catalog.create_session)
-    renew_session = awaited(api.Catalog.renew_session)
-    destroy_session = awaited(api.Catalog.destroy_session)
-    sessions = awaited(api.Catalog.sessions, writes=False)
-    acquire = awaited(api.Catalog.acquire)
-    release = awaited(api.Catalog.release)
-    leader = awaited(api.Catalog.leader, writes=False)
+    backup: Final = awaited(api.Catalog.backup, writes=False)
+    members: Final = awaited(api.Catalog.members, writes=False)
+    info: Final = awaited(api.Catalog.info, writes=False)
+    register: Final = awaited(api.Catalog.register)
+    deregister: Final = awaited(api.Catalog.deregister)
+    drain: Final = awaited(api.Catalog.drain)
+    maintain: Final = awaited(api.Catalog.maintain)
+    register_check: Final = awaited(api.Catalog.register_check)
+    deregister_check: Final = awaited(api.Catalog.deregister_check)
+    heartbeat: Final = awaited(api.Catalog.heartbeat)
+    lookup: Final = awaited(api.Catalog.lookup, writes=False)
+    wait_change: Final = awaited(api.Catalog.wait_change, writes=False)
+    services: Final = awaited(api.Catalog.services, writes=False)
+    nodes: Final = awaited(api.Catalog.nodes, writes=False)
+    get: Final = awaited(api.Catalog.get, writes=False)
+    keys: Final = awaited(api.Catalog.keys, writes=False)
+    items: Final = awaited(api.Catalog.items, writes=False)
+    put: Final = awaited(api.Catalog.put)
+    delete: Final = awaited(api.Catalog.delete)
+    transact: Final = awaited(api.Catalog.transact)
+    create_session: Final = awaited(api.Catalog.create_session)
+    renew_session: Final = awaited(api.Catalog.renew_session)
+    destroy_session: Final = awaited(api.Catalog.destroy_session)
+    sessions: Final = awaited(api.Catalog.sessions, writes=False)
+    acquire: Final = awaited(api.Catalog.acquire)
+    release: Final = awaited(api.Catalog.release)
+    leader: Final = awaited(api.Catalog.leader, writes=False)
 
-    registered = context(api.Catalog.registered, no_facade)
-    session = context(api.Catalog.session, LiveSession)
-    lock = context(api.Catalog.lock, Held)
-    semaphore = context(api.Catalog.semaphore, Held)
-    elected = context(api.Catalog.elected, Held)
-    subscribe = context(api.Catalog.subscribe, Subscription)
-    subscribe_keys = context(api.Catalog.subscribe_keys, Subscription)
+    registered: Final = context(api.Catalog.registered, no_facade)
+    session: Final = context(api.Catalog.session, LiveSession)
+    lock: Final = context(api.Catalog.lock, Held)
+    semaphore: Final = context(api.Catalog.semaphore, Held)
+    elected: Final = context(api.Catalog.elected, Held)
+    subscribe: Final = context(api.Catalog.subscribe, Subscription)
+    subscribe_keys: Final = context(api.Catalog.subscribe_keys, Subscription)
 
 
 class Event(Facade[AsyncioCallers, trio.Event]):
@@ -261,7 +261,7 @@ class Event(Facade[AsyncioCallers, trio.Event]):
         """Return whether the event is set."""
         return self.inner.is_set()
 
-    wait = awaited(trio.Event.wait, writes=False)
+    wait: Final = awaited(trio.Event.wait, writes=False)
 
 
 class Agent(facades.AgentFacade, Catalog[agent.Agent]):
@@ -281,12 +281,12 @@ class Agent(facades.AgentFacade, Catalog[agent.Agent]):
         return None if server is None else quorum.aio.Server(self.callers, server)
 
     raft = server
-    is_ready = awaited(agent.Agent.is_ready, writes=False)
-    wait_leader = awaited(agent.Agent.wait_leader, writes=False)
-    hand_over = awaited(agent.Agent.hand_over)
-    leave = awaited(agent.Agent.leave)
-    renew_certificates = awaited(as_async(agent.Agent.renew_certificates))
-    statistics = awaited(as_async(agent.Agent.statistics), writes=False)
+    is_ready: Final = awaited(agent.Agent.is_ready, writes=False)
+    wait_leader: Final = awaited(agent.Agent.wait_leader, writes=False)
+    hand_over: Final = awaited(agent.Agent.hand_over)
+    leave: Final = awaited(agent.Agent.leave)
+    renew_certificates: Final = awaited(as_async(agent.Agent.renew_certificates))
+    statistics: Final = awaited(as_async(agent.Agent.statistics), writes=False)
 
 
 def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
@@ -296,8 +296,8 @@ def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
 
 _keep: Callable[..., AbstractAsyncContextManager[KeptRow[Any]]] = context(api.Catalog.keep, KeptRow)
 
-connect = opener(api.connect, Catalog, facades.ended)
-open_catalog = opener_with_functions(
+connect: Final = opener(api.connect, Catalog, facades.ended)
+open_catalog: Final = opener_with_functions(
     standard.open_catalog, Agent, facades.ended, partial(facades.adapt_argument, leader_facade)
 )
-open_replica = opener(replicated.open_replica, quorum.aio.Replica, facades.stopped)
+open_replica: Final = opener(replicated.open_replica, quorum.aio.Replica, facades.stopped)

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 import trio
 
@@ -73,14 +73,14 @@ V = TypeVar("V")
 class Held(facades.HeldFacade[ThreadCallers]):
     """A held lock; see `catalog.Held`."""
 
-    write = blocking(locks.Held.write)
+    write: Final = blocking(locks.Held.write)
 
 
 class LiveSession(facades.SessionFacade[ThreadCallers]):
     """An automatically renewed session; see `catalog.LiveSession`."""
 
-    lock = context(locks.LiveSession.lock, Held)
-    slot = context(locks.LiveSession.slot, Held)
+    lock: Final = context(locks.LiveSession.lock, Held)
+    slot: Final = context(locks.LiveSession.slot, Held)
 
 
 class KeptRow(facades.KeptRowFacade[ThreadCallers, T]):
@@ -226,41 +226,41 @@ class Catalog(Facade[ThreadCallers, R_co]):
         """
         return _keep(self, command, row, exclusive=exclusive)
 
-    backup = blocking(api.Catalog.backup, writes=False)
-    members = blocking(api.Catalog.members, writes=False)
-    info = blocking(api.Catalog.info, writes=False)
-    register = blocking(api.Catalog.register)
-    deregister = blocking(api.Catalog.deregister)
-    drain = blocking(api.Catalog.drain)
-    maintain = blocking(api.Catalog.maintain)
-    register_check = blocking(api.Catalog.register_check)
-    deregister_check = blocking(api.Catalog.deregister_check)
-    heartbeat = blocking(api.Catalog.heartbeat)
-    lookup = blocking(api.Catalog.lookup, writes=False)
-    wait_change = blocking(api.Catalog.wait_change, writes=False)
-    services = blocking(api.Catalog.services, writes=False)
-    nodes = blocking(api.Catalog.nodes, writes=False)
-    get = blocking(api.Catalog.get, writes=False)
-    keys = blocking(api.Catalog.keys, writes=False)
-    items = blocking(api.Catalog.items, writes=False)
-    put = blocking(api.Catalog.put)
-    delete = blocking(api.Catalog.delete)
-    transact = blocking(api.Catalog.transact)
-    create_session = blocking(api.Catalog.create_session)
-    renew_session = blocking(api.Catalog.renew_session)
-    destroy_session = blocking(api.Catalog.destroy_session)
-    sessions = blocking(api.Catalog.sessions, writes=False)
-    acquire = blocking(api.Catalog.acquire)
-    release = blocking(api.Catalog.release)
-    leader = blocking(api.Catalog.leader, writes=False)
+    backup: Final = blocking(api.Catalog.backup, writes=False)
+    members: Final = blocking(api.Catalog.members, writes=False)
+    info: Final = blocking(api.Catalog.info, writes=False)
+    register: Final = blocking(api.Catalog.register)
+    deregister: Final = blocking(api.Catalog.deregister)
+    drain: Final = blocking(api.Catalog.drain)
+    maintain: Final = blocking(api.Catalog.maintain)
+    register_check: Final = blocking(api.Catalog.register_check)
+    deregister_check: Final = blocking(api.Catalog.deregister_check)
+    heartbeat: Final = blocking(api.Catalog.heartbeat)
+    lookup: Final = blocking(api.Catalog.lookup, writes=False)
+    wait_change: Final = blocking(api.Catalog.wait_change, writes=False)
+    services: Final = blocking(api.Catalog.services, writes=False)
+    nodes: Final = blocking(api.Catalog.nodes, writes=False)
+    get: Final = blocking(api.Catalog.get, writes=False)
+    keys: Final = blocking(api.Catalog.keys, writes=False)
+    items: Final = blocking(api.Catalog.items, writes=False)
+    put: Final = blocking(api.Catalog.put)
+    delete: Final = blocking(api.Catalog.delete)
+    transact: Final = blocking(api.Catalog.transact)
+    create_session: Final = blocking(api.Catalog.create_session)
+    renew_session: Final = blocking(api.Catalog.renew_session)
+    destroy_session: Final = blocking(api.Catalog.destroy_session)
+    sessions: Final = blocking(api.Catalog.sessions, writes=False)
+    acquire: Final = blocking(api.Catalog.acquire)
+    release: Final = blocking(api.Catalog.release)
+    leader: Final = blocking(api.Catalog.leader, writes=False)
 
-    registered = context(api.Catalog.registered, no_facade)
-    session = context(api.Catalog.session, LiveSession)
-    lock = context(api.Catalog.lock, Held)
-    semaphore = context(api.Catalog.semaphore, Held)
-    elected = context(api.Catalog.elected, Held)
-    subscribe = context(api.Catalog.subscribe, Subscription)
-    subscribe_keys = context(api.Catalog.subscribe_keys, Subscription)
+    registered: Final = context(api.Catalog.registered, no_facade)
+    session: Final = context(api.Catalog.session, LiveSession)
+    lock: Final = context(api.Catalog.lock, Held)
+    semaphore: Final = context(api.Catalog.semaphore, Held)
+    elected: Final = context(api.Catalog.elected, Held)
+    subscribe: Final = context(api.Catalog.subscribe, Subscription)
+    subscribe_keys: Final = context(api.Catalog.subscribe_keys, Subscription)
 
 
 class Event(Facade[ThreadCallers, trio.Event]):
@@ -270,7 +270,7 @@ class Event(Facade[ThreadCallers, trio.Event]):
         """Return whether the event is set."""
         return self.inner.is_set()
 
-    wait = blocking(trio.Event.wait, writes=False)
+    wait: Final = blocking(trio.Event.wait, writes=False)
 
 
 class Agent(facades.AgentFacade, Catalog[agent.Agent]):
@@ -290,12 +290,12 @@ class Agent(facades.AgentFacade, Catalog[agent.Agent]):
         return None if server is None else quorum.blocking.Server(self.callers, server)
 
     raft = server
-    is_ready = blocking(agent.Agent.is_ready, writes=False)
-    wait_leader = blocking(agent.Agent.wait_leader, writes=False)
-    hand_over = blocking(agent.Agent.hand_over)
-    leave = blocking(agent.Agent.leave)
-    renew_certificates = blocking(as_async(agent.Agent.renew_certificates))
-    statistics = blocking(as_async(agent.Agent.statistics), writes=False)
+    is_ready: Final = blocking(agent.Agent.is_ready, writes=False)
+    wait_leader: Final = blocking(agent.Agent.wait_leader, writes=False)
+    hand_over: Final = blocking(agent.Agent.hand_over)
+    leave: Final = blocking(agent.Agent.leave)
+    renew_certificates: Final = blocking(as_async(agent.Agent.renew_certificates))
+    statistics: Final = blocking(as_async(agent.Agent.statistics), writes=False)
 
 
 def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
@@ -305,8 +305,8 @@ def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
 
 _keep: Callable[..., AbstractContextManager[KeptRow[Any]]] = context(api.Catalog.keep, KeptRow)
 
-connect = opener(api.connect, Catalog, facades.ended)
-open_catalog = opener_with_functions(
+connect: Final = opener(api.connect, Catalog, facades.ended)
+open_catalog: Final = opener_with_functions(
     standard.open_catalog, Agent, facades.ended, partial(facades.adapt_argument, leader_facade)
 )
-open_replica = opener(replicated.open_replica, quorum.blocking.Replica, facades.stopped)
+open_replica: Final = opener(replicated.open_replica, quorum.blocking.Replica, facades.stopped)

@@ -10,7 +10,7 @@ All agents in the process share one background trio thread. See `docs/raft/event
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from quorumkit._bridge.callers import Facade, as_async, immediate
 from quorumkit._bridge.from_asyncio import (
@@ -40,7 +40,7 @@ __all__ = ["Agent", "ClusterKeys", "Event", "Poll", "Question", "Subscription", 
 class Question(QuestionProperties[AsyncioCallers]):
     """A query that this member may answer; see `rumor.Question`."""
 
-    answer = awaited(TrioQuestion.answer)
+    answer: Final = awaited(TrioQuestion.answer)
 
 
 Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
@@ -75,11 +75,11 @@ class Poll(AsyncioIterator[Response]):
 class ClusterKeys(Facade[AsyncioCallers, TrioClusterKeys]):
     """Cluster-wide key operations; see `rumor.ClusterKeys`."""
 
-    list = awaited(TrioClusterKeys.list)
-    install = awaited(TrioClusterKeys.install)
-    use = awaited(TrioClusterKeys.use)
-    remove = awaited(TrioClusterKeys.remove)
-    rotate = awaited(TrioClusterKeys.rotate)
+    list: Final = awaited(TrioClusterKeys.list)
+    install: Final = awaited(TrioClusterKeys.install)
+    use: Final = awaited(TrioClusterKeys.use)
+    remove: Final = awaited(TrioClusterKeys.remove)
+    rotate: Final = awaited(TrioClusterKeys.rotate)
 
 
 class Agent(AgentProperties[AsyncioCallers]):
@@ -113,22 +113,22 @@ class Agent(AgentProperties[AsyncioCallers]):
         seeds = adapted(seeds, UserLoop().adapt)
         return await self.callers.run(lambda: self.inner.join(seeds))
 
-    living = awaited(as_async(TrioAgent.living))
-    rejoin = awaited(TrioAgent.rejoin)
-    screen_calls = awaited(as_async(TrioAgent.screen_calls))
-    set_cluster_id = awaited(as_async(TrioAgent.set_cluster_id))
-    leave = awaited(TrioAgent.leave)
-    dismiss = awaited(TrioAgent.dismiss)
-    set_meta = awaited(TrioAgent.set_meta)
-    publish = awaited(TrioAgent.publish)
-    records = awaited(as_async(TrioAgent.records))
-    broadcast = awaited(TrioAgent.broadcast)
-    distance = awaited(as_async(TrioAgent.distance))
-    coordinate_of = awaited(as_async(TrioAgent.coordinate_of))
-    lost_probes = awaited(as_async(TrioAgent.lost_probes))
-    statistics = awaited(as_async(TrioAgent.statistics))
-    query = context(TrioAgent.query, Poll)
-    subscribe = context(TrioAgent.subscribe, Subscription)
+    living: Final = awaited(as_async(TrioAgent.living))
+    rejoin: Final = awaited(TrioAgent.rejoin)
+    screen_calls: Final = awaited(as_async(TrioAgent.screen_calls))
+    set_cluster_id: Final = awaited(as_async(TrioAgent.set_cluster_id))
+    leave: Final = awaited(TrioAgent.leave)
+    dismiss: Final = awaited(TrioAgent.dismiss)
+    set_meta: Final = awaited(TrioAgent.set_meta)
+    publish: Final = awaited(TrioAgent.publish)
+    records: Final = awaited(as_async(TrioAgent.records))
+    broadcast: Final = awaited(TrioAgent.broadcast)
+    distance: Final = awaited(as_async(TrioAgent.distance))
+    coordinate_of: Final = awaited(as_async(TrioAgent.coordinate_of))
+    lost_probes: Final = awaited(as_async(TrioAgent.lost_probes))
+    statistics: Final = awaited(as_async(TrioAgent.statistics))
+    query: Final = context(TrioAgent.query, Poll)
+    subscribe: Final = context(TrioAgent.subscribe, Subscription)
 
 
-open_agent = opener_with_functions(trio_open_agent, Agent, make_error)
+open_agent: Final = opener_with_functions(trio_open_agent, Agent, make_error)

@@ -11,7 +11,7 @@ share one background trio thread. See `docs/raft/event-loops.md`.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from quorumkit._bridge.callers import Facade, as_async, immediate
 from quorumkit._bridge.from_threads import (
@@ -53,7 +53,7 @@ __all__ = [
 class Question(QuestionProperties[ThreadCallers]):
     """A query that this member may answer; see `rumor.Question`."""
 
-    answer = blocking(TrioQuestion.answer)
+    answer: Final = blocking(TrioQuestion.answer)
 
 
 Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
@@ -88,11 +88,11 @@ class Poll(ThreadIterator[Response]):
 class ClusterKeys(Facade[ThreadCallers, TrioClusterKeys]):
     """Cluster-wide key operations; see `rumor.ClusterKeys`."""
 
-    list = blocking(TrioClusterKeys.list)
-    install = blocking(TrioClusterKeys.install)
-    use = blocking(TrioClusterKeys.use)
-    remove = blocking(TrioClusterKeys.remove)
-    rotate = blocking(TrioClusterKeys.rotate)
+    list: Final = blocking(TrioClusterKeys.list)
+    install: Final = blocking(TrioClusterKeys.install)
+    use: Final = blocking(TrioClusterKeys.use)
+    remove: Final = blocking(TrioClusterKeys.remove)
+    rotate: Final = blocking(TrioClusterKeys.rotate)
 
 
 class Agent(AgentProperties[ThreadCallers]):
@@ -126,22 +126,22 @@ class Agent(AgentProperties[ThreadCallers]):
         seeds = adapted(seeds, in_thread)
         return self.callers.run(lambda: self.inner.join(seeds))
 
-    living = blocking(as_async(TrioAgent.living))
-    rejoin = blocking(TrioAgent.rejoin)
-    screen_calls = blocking(as_async(TrioAgent.screen_calls))
-    set_cluster_id = blocking(as_async(TrioAgent.set_cluster_id))
-    leave = blocking(TrioAgent.leave)
-    dismiss = blocking(TrioAgent.dismiss)
-    set_meta = blocking(TrioAgent.set_meta)
-    publish = blocking(TrioAgent.publish)
-    records = blocking(as_async(TrioAgent.records))
-    broadcast = blocking(TrioAgent.broadcast)
-    distance = blocking(as_async(TrioAgent.distance))
-    coordinate_of = blocking(as_async(TrioAgent.coordinate_of))
-    lost_probes = blocking(as_async(TrioAgent.lost_probes))
-    statistics = blocking(as_async(TrioAgent.statistics))
-    query = context(TrioAgent.query, Poll)
-    subscribe = context(TrioAgent.subscribe, Subscription)
+    living: Final = blocking(as_async(TrioAgent.living))
+    rejoin: Final = blocking(TrioAgent.rejoin)
+    screen_calls: Final = blocking(as_async(TrioAgent.screen_calls))
+    set_cluster_id: Final = blocking(as_async(TrioAgent.set_cluster_id))
+    leave: Final = blocking(TrioAgent.leave)
+    dismiss: Final = blocking(TrioAgent.dismiss)
+    set_meta: Final = blocking(TrioAgent.set_meta)
+    publish: Final = blocking(TrioAgent.publish)
+    records: Final = blocking(as_async(TrioAgent.records))
+    broadcast: Final = blocking(TrioAgent.broadcast)
+    distance: Final = blocking(as_async(TrioAgent.distance))
+    coordinate_of: Final = blocking(as_async(TrioAgent.coordinate_of))
+    lost_probes: Final = blocking(as_async(TrioAgent.lost_probes))
+    statistics: Final = blocking(as_async(TrioAgent.statistics))
+    query: Final = context(TrioAgent.query, Poll)
+    subscribe: Final = context(TrioAgent.subscribe, Subscription)
 
 
-open_agent = opener_with_functions(trio_open_agent, Agent, make_error)
+open_agent: Final = opener_with_functions(trio_open_agent, Agent, make_error)
