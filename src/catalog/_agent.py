@@ -28,8 +28,9 @@ class Agent(Catalog):
         super().__init__(node)
         self.node = node
         """The agent's components, for applications that extend them."""
-        self.name, self.left = node.name, node.left
-        """`left` is set once the agent has left its cluster; the program should then close it."""
+        self.name: str = node.name
+        self.left: trio.Event = node.left
+        """Set once the agent has left its cluster; the program should then close it."""
 
     @property
     def address(self) -> str:

@@ -83,7 +83,8 @@ class Refused(Exception):
 
     def __init__(self, detail: str, code: str = Refusal.REFUSED) -> None:
         super().__init__(detail)
-        self.detail, self.code = detail, str(code)
+        self.detail: str = detail
+        self.code: str = str(code)
 
 
 class CallRefused(Refused, CatalogError):

@@ -57,7 +57,7 @@ def text_line(chars_max: int) -> Validator:
     return check
 
 
-check_name = text_line(NAME_CHARS_MAX)
+check_name: Validator = text_line(NAME_CHARS_MAX)
 """Validates a name. Spaces and other characters that DNS cannot represent are allowed; such names
 can be looked up through every interface except DNS."""
 
@@ -80,10 +80,10 @@ def integer_range(least: int, most: float, allowed: str) -> Validator:
     return check
 
 
-check_count = integer_range(0, math.inf, "a count")
+check_count: Validator = integer_range(0, math.inf, "a count")
 """Accepts an integer of at least 0."""
 
-check_index = integer_range(0, math.inf, "None (always), 0 (if absent) or an index")
+check_index: Validator = integer_range(0, math.inf, "None (always), 0 (if absent) or an index")
 """Accepts the index of a log entry, or 0."""
 
 
@@ -101,7 +101,7 @@ def duration_range(least: float, most: float, longest: str) -> Validator:
     return check
 
 
-check_interval = duration_range(INTERVAL_SECONDS_MIN, DURATION_SECONDS_MAX, "366 days")
+check_interval: Validator = duration_range(INTERVAL_SECONDS_MIN, DURATION_SECONDS_MAX, "366 days")
 """Accepts seconds from `INTERVAL_SECONDS_MIN` to 366 days."""
 
 
@@ -133,7 +133,7 @@ def each_of(validator: Validator, most: int, what: str) -> Validator:
     return check
 
 
-check_names = each_of(check_name, NAMES_MAX, "names")
+check_names: Validator = each_of(check_name, NAMES_MAX, "names")
 """Accepts at most `NAMES_MAX` names, each of which passes `check_name`."""
 
 

@@ -202,7 +202,7 @@ class CommandFailed(QuorumError):
     Its `__cause__` shows the server-side traceback, unless the first response was lost.
     """
 
-    details = b""
+    details: bytes = b""
     """The method's exception, encoded for delivery to the caller."""
 
     def __init__(self, *args: object, details: bytes = b"") -> None:

@@ -165,7 +165,7 @@ class SnapshotFile:
             data = b""
         check_header(data, MAGIC, file=path, error=ConfigError)
         try:
-            self.state = read(data) if data else Snapshot()
+            self.state: Snapshot = read(data) if data else Snapshot()
         except ProtocolError as error:
             raise ConfigError(f"{path}: {error}; name another file") from error
         if self.state.records == 0:
@@ -175,7 +175,7 @@ class SnapshotFile:
                 f"{path} belongs to {self.state.name!r} of cluster {self.state.cluster!r}, not to "
                 f"{name!r} of cluster {cluster!r}: name another file"
             )
-        self.existed = bool(data)
+        self.existed: bool = bool(data)
 
     def append(self, records: list[Record]) -> None:
         """Apply and write these records; raise ``OSError`` if they cannot be written.

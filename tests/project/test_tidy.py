@@ -83,8 +83,11 @@ def test_the_github_workflows_are_valid():
 
 @pytest.mark.lint
 @pytest.mark.parametrize("package", ["quorum", "rumor", "catalog"])
-def test_all_public_names_have_declared_types(package):
-    """Type checkers infer undeclared types differently, so annotate public attributes too."""
+def test_all_public_names_have_known_types(package):
+    """Type checkers infer undeclared types differently, so annotate public attributes too.
+
+    A bare `Final` is enough for a facade's wrapped method, whose signature is that of the original.
+    """
     line = [sys.executable, "-m", "pyright", "--verifytypes", package, "--ignoreexternal"]
     environment = os.environ | {
         "PATH": str(Path(sys.executable).parent),  # pyright finds packages through `python`

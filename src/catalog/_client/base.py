@@ -54,7 +54,9 @@ class BaseCatalog:
 
     def __init__(self, access: AgentAccess) -> None:
         self._access, self._token, self._datacenter = access, "", ""
-        self.nursery, self.random, self.is_remote = access.nursery, access.random, access.is_remote
+        self.nursery: trio.Nursery = access.nursery
+        self.random: Random = access.random
+        self.is_remote: bool = access.is_remote
 
     def at(self, datacenter: str) -> Self:
         """Return a handle with the same methods for another data centre's registry.

@@ -55,7 +55,7 @@ class KeptRow(Generic[Row]):
     """An ephemeral row held by this program, as yielded by `keep`."""
 
     def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
-        self.key = ""
+        self.key: str = ""
         self._name = f"a row of {command.__qualname__}"
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)

@@ -34,7 +34,7 @@ class KnownAgents:
         """The live servers of this agent's Raft cluster, with their addresses."""
         self.conflicting: tuple[str, ...] = ()
         """The live servers with the data of another cluster, such as that before a recovery."""
-        self.advertise_access_control = False
+        self.advertise_access_control: bool = False
         """True if a server that has not left says that the cluster has access control."""
         self.missed_others = False
         """True if the agent knew of other members at its start, and reached none of them."""

@@ -47,7 +47,7 @@ class RememberedMembers:
         self._config = config
         self._file = SavedFile(config.data_dir, FILE, Saved, "delete it")
         self.addresses: dict[str, rumor.Address] = {}
-        self.cluster_id = ""
+        self.cluster_id: str = ""
         # An unreadable file is only a lost cache, so start without it.
         with suppress(StartError, ValueError):
             if (saved := self._file.load()) is not None and saved.pool == config.pool:

@@ -31,6 +31,7 @@ from catalog.errors import ConfigError, ProtocolError
 from quorumkit._net.streams import TlsStream
 from quorumkit._tls.certificates import (
     Certificates,
+    Contexts,
     certificate_names,
     secret_contexts,
     uses_secret,
@@ -55,7 +56,8 @@ class SecretTrust:
     """TLS among the holders of a secret."""
 
     def __init__(self, secret: str) -> None:
-        self.secret, self.certificates = secret, secret_contexts(secret)
+        self.secret: str = secret
+        self.certificates: Contexts = secret_contexts(secret)
 
 
 @frozen

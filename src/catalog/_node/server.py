@@ -12,6 +12,7 @@ from typing import Any, Final
 import trio
 
 import quorum
+from catalog._cluster.autopilot_task import Autopilot
 from catalog._cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog._cluster.membership import FormedServer, Membership
 from catalog._log import log_event
@@ -46,17 +47,21 @@ class RunningServer:
         registry_type: type,
         nursery: trio.Nursery,
     ) -> None:
-        self.replica, self.raft = formed.replica, formed.replica.server
-        self.autopilot, self.nursery = formed.autopilot, nursery
+        self.replica: quorum.Replica[Any] = formed.replica
+        self.raft: quorum.Server = formed.replica.server
+        self.autopilot: Autopilot = formed.autopilot
+        self.nursery: trio.Nursery = nursery
         route = _ReplicaRoute(nursery, self.replica, self.autopilot.outage)
-        self.servers = Servers(lambda _: route, Copies(nursery.start_soon), registry_type, None)
+        self.servers: Servers = Servers(
+            lambda _: route, Copies(nursery.start_soon), registry_type, None
+        )
         """Calls this replica with the server's own authority, which needs no token."""
         full = f"server {self.raft.id} has {CLIENTS_MAX} clients already"
-        self.client_slots = Slots(CLIENTS_MAX, full)
+        self.client_slots: Slots = Slots(CLIENTS_MAX, full)
         """Shared by the callers at the agent's port and at its WAN port."""
-        self.is_serving = False
+        self.is_serving: bool = False
         """With access control, false until the replica enforces the cluster's mode."""
-        self.is_behind = False
+        self.is_behind: bool = False
         """True if the server may miss changes: it has no leader, has left, or its disk has
         stalled."""
         self._config, self._agents = membership.config, membership.agents

@@ -97,7 +97,7 @@ class _KeyStep(_Step):
 class PutKey(_KeyStep):
     """Write a key; see `Keys.put`."""
 
-    CALLS = "keys.put"
+    CALLS: ClassVar[str] = "keys.put"
     value: bytes
     flags: int = field(default=0, kw_only=True)
     cas: int | None = field(default=None, kw_only=True)
@@ -110,7 +110,7 @@ class PutKey(_KeyStep):
 class DeleteKey(_KeyStep):
     """Delete a key, or all keys that start with it; see `Keys.delete`."""
 
-    CALLS = "keys.delete"
+    CALLS: ClassVar[str] = "keys.delete"
     cas: int | None = field(default=None, kw_only=True)
     recurse: bool = field(default=False, kw_only=True)
 
@@ -132,14 +132,14 @@ class _LockStep(_KeyStep):
 class Acquire(_LockStep):
     """Lock and write a key; see `Keys.acquire`."""
 
-    CALLS = "keys.acquire"
+    CALLS: ClassVar[str] = "keys.acquire"
 
 
 @frozen
 class Release(_LockStep):
     """Write a key that the session holds, and release it; see `Keys.release`."""
 
-    CALLS = "keys.release"
+    CALLS: ClassVar[str] = "keys.release"
 
 
 @frozen
@@ -222,7 +222,7 @@ class ExpectAbsent(_KeyRead):
 class CreateSession(_Step):
     """Create a session; see `Sessions.create`."""
 
-    CALLS = "sessions.create"
+    CALLS: ClassVar[str] = "sessions.create"
     session: SessionRecord
 
 
@@ -230,7 +230,7 @@ class CreateSession(_Step):
 class DestroySession(_Step):
     """Destroy a session; see `Sessions.destroy`."""
 
-    CALLS = "sessions.destroy"
+    CALLS: ClassVar[str] = "sessions.destroy"
     session: str = field(validator=check_name)
 
 
@@ -246,7 +246,7 @@ class _CatalogWrite(_Step):
 class RegisterNode(_CatalogWrite):
     """Add a node, or replace its description; see `Services.register_node`."""
 
-    CALLS = "services.register_node"
+    CALLS: ClassVar[str] = "services.register_node"
     node: Node = field(validator=instance_of(Node))
     update: bool = field(default=True, kw_only=True)
     keep_identity: bool = field(default=False, kw_only=True)
@@ -259,7 +259,7 @@ class RegisterNode(_CatalogWrite):
 class DeregisterNode(_CatalogWrite):
     """Remove a node with its services and checks; see `Services.deregister_node`."""
 
-    CALLS = "services.deregister_node"
+    CALLS: ClassVar[str] = "services.deregister_node"
     node: str = field(validator=check_name)
 
 
@@ -272,7 +272,7 @@ def _check_raft(_step: object, _attribute: object, service: Service) -> None:
 class RegisterService(_CatalogWrite):
     """Add a service to a known node, or replace it; see `Services.register_service`."""
 
-    CALLS = "services.register_service"
+    CALLS: ClassVar[str] = "services.register_service"
     node: str = field(validator=check_name)
     service: Service = field(validator=[instance_of(Service), _check_raft])
     keep_checks: bool = field(default=False, kw_only=True)
@@ -285,7 +285,7 @@ class RegisterService(_CatalogWrite):
 class DeregisterService(_CatalogWrite):
     """Remove a service with its checks; see `Services.deregister_service`."""
 
-    CALLS = "services.deregister_service"
+    CALLS: ClassVar[str] = "services.deregister_service"
     node: str = field(validator=check_name)
     service_id: str = field(validator=check_name)
 
@@ -294,7 +294,7 @@ class DeregisterService(_CatalogWrite):
 class RegisterCheck(_CatalogWrite):
     """Add or replace a check that no agent runs; see `Services.register_check`."""
 
-    CALLS = "services.register_check"
+    CALLS: ClassVar[str] = "services.register_check"
     node: str = field(validator=check_name)
     check: CheckState
     service_id: str = field(default="", validator=check_optional_name)
@@ -320,7 +320,7 @@ class RegisterCheck(_CatalogWrite):
 class DeregisterCheck(_CatalogWrite):
     """Remove a check; see `Services.deregister_check`."""
 
-    CALLS = "services.deregister_check"
+    CALLS: ClassVar[str] = "services.deregister_check"
     node: str = field(validator=check_name)
     check_id: str = field(validator=check_name)
 
@@ -329,7 +329,7 @@ class DeregisterCheck(_CatalogWrite):
 class ReadNode(_Read):
     """Read a node, without its instances."""
 
-    CALLS = "services.read_node"
+    CALLS: ClassVar[str] = "services.read_node"
     node: str = field(validator=check_name)
 
 
@@ -337,7 +337,7 @@ class ReadNode(_Read):
 class ReadService(_Read):
     """Read an instance."""
 
-    CALLS = "services.read_instance"
+    CALLS: ClassVar[str] = "services.read_instance"
     node: str = field(validator=check_name)
     service_id: str = field(validator=check_name)
 
@@ -346,7 +346,7 @@ class ReadService(_Read):
 class ReadCheck(_Read):
     """Read a check."""
 
-    CALLS = "services.read_check"
+    CALLS: ClassVar[str] = "services.read_check"
     node: str = field(validator=check_name)
     check_id: str = field(validator=check_name)
 

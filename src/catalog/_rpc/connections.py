@@ -203,7 +203,7 @@ class Connections:
         source: str | None = None,
         open_stream: on_trio.OpenStream | None = None,
     ) -> None:
-        self.identity = handshake.identity
+        self.identity: ClusterIdentity = handshake.identity
         """The cluster of this end. No call goes to an agent of another one."""
         self._nursery, self._handshake, self._random = nursery, handshake, random or Random()
         self._source, self._open_stream = source, open_stream

@@ -44,7 +44,7 @@ class Route:
         connect: Callable[[], AbstractAsyncContextManager[quorum.Client[Any]]],
         diagnose: Callable[[], Awaitable[None]],
     ) -> None:
-        self.watches = WaitingRoom()
+        self.watches: WaitingRoom = WaitingRoom()
         """They are sent away when `handle` has another result."""
         self.client: quorum.Client[Any] | None = None
         self.parts: dict[Hashable, Any] = {}

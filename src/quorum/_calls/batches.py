@@ -55,7 +55,7 @@ class QueuedCall(Generic[R]):
     """
 
     batch: CallBatch | None = None
-    is_over = False
+    is_over: bool = False
     """True if it has an outcome, or was cancelled."""
     _outcome: Any
     _task: Task | None = None
@@ -74,8 +74,10 @@ class QueuedCall(Generic[R]):
         `request` is the encoded call. If the call cannot be encoded yet, it is the `Write`
         for `encode_call`, and the call gets a batch of its own.
         """
-        self._batches, self._finish, self.request, self.command = batches, finish, request, command
-        self.writes = batches.writes
+        self._batches, self._finish = batches, finish
+        self.command: CommandMethod | None = command
+        self.request: Any = request
+        self.writes: bool = batches.writes
 
     async def result(self) -> R:
         """Make the call, and return its result.
@@ -188,8 +190,9 @@ class CallBatch:
 
     def __init__(self, batches: Batches, first: QueuedCall[Any]) -> None:
         self._batches = batches
-        self.calls, first.batch = [first], self
-        self.began = trio.current_time()
+        self.calls: list[QueuedCall[Any]] = [first]
+        first.batch = self
+        self.began: float = trio.current_time()
         """The time from which the timeout of its calls counts."""
 
     @property
@@ -252,9 +255,12 @@ class Batches:
         writes: bool,
         bytes_max: float = inf,
     ) -> None:
-        self.nursery, self._perform, self.closed = nursery, perform, closed
+        self.nursery: trio.Nursery = nursery
+        self._perform = perform
+        self.closed: Callable[[bool], Exception] = closed
         self.meter = meter
-        self.writes, self._bytes_max = writes, bytes_max
+        self.writes: bool = writes
+        self._bytes_max = bytes_max
         self._open: CallBatch | None = None
         """The batch that takes further calls."""
         self._room = 0.0

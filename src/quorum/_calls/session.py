@@ -62,11 +62,11 @@ class Session:
     """
 
     def __init__(self, propose: Propose, ttl_ms: int, random: Random, timeout: float) -> None:
-        self.id = 0
+        self.id: int = 0
         """The session's random ID; 0 until the servers have registered it."""
-        self.ttl = ttl_ms / 1000
+        self.ttl: float = ttl_ms / 1000
         """Seconds of inactivity after which the session expires."""
-        self.expired = False
+        self.expired: bool = False
         """True once the session has expired or been closed."""
         self._propose = propose
         self._ttl_ms = ttl_ms

@@ -36,7 +36,7 @@ class Claims:
     def __init__(self, nursery: trio.Nursery, timeout: float) -> None:
         self.timeout = timeout
         """Seconds after which a caller without a result gets `Indeterminate`."""
-        self.room = trio.Semaphore(CLAIMS_MAX)
+        self.room: trio.Semaphore = trio.Semaphore(CLAIMS_MAX)
         self.on_unseen_recovery: Callable[[], None] = lambda: None
         """Called if a task gets `ClusterRecovered` after its caller has stopped waiting."""
         self.nursery = nursery

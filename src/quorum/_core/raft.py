@@ -156,6 +156,9 @@ class Raft:
         starts out outvoted or tied. With `machine_has_digest`, a learner that runs another release
         becomes a voter only after its driver has reported `Digested`.
 
+        `code`, `difference`, `agreed`, `machine_release`, `machine_schemas` and
+        `machine_has_digest` are provisional, and may change in any release.
+
         Raises `ValueError` if `recovered` contradicts itself.
         """
         if problem := _contradiction_in(recovered):

@@ -110,7 +110,8 @@ class CommandMethod:
     """The metadata and serializers of a method that is marked with `@command`."""
 
     def __init__(self, method: Callable[..., Any], name: str, version: int = 1) -> None:
-        self.method, self.name = method, name
+        self.method: Callable[..., Any] = method
+        self.name: str = name
         self.version = version
         """The highest version that the decorator names."""
         self.wrapper = method

@@ -108,9 +108,9 @@ class Applier:
     ) -> None:
         self.index: Index = 0
         """The state machine has applied all entries up to this one."""
-        self.has_state = True
+        self.has_state: bool = True
         """False from `discard_state` until the leader's snapshot is restored."""
-        self.is_settled = True
+        self.is_settled: bool = True
         """False while the state machine is being changed and so does not match `index`."""
         self._recorder = recorder
         self._host, self._machine = host, host.machine
@@ -118,7 +118,7 @@ class Applier:
         self._gathering: trio.CancelScope | None = None
         self._wait_durable, self._on_unreadable_call = wait_durable, on_unreadable_call
         self._is_caught_up, self._next_warning = is_caught_up, -inf
-        self.version = 1
+        self.version: int = 1
         """The active version of the state machine (`StateMachine.version`) at `index`."""
         self._storage = storage
         self._pending = pending

@@ -26,7 +26,7 @@ class Inbox:
 
     def __init__(self) -> None:
         self._events: list[Event] = []
-        self.has_work = False
+        self.has_work: bool = False
         """True if there are events, or other work, that the loop has not taken yet."""
         self._taker: trio.lowlevel.Task | None = None
         self._deadline = inf

@@ -118,28 +118,28 @@ class Loop:
         self.core = core
         self.host = host
         self.config = config
-        self.counters = Counters()
-        self.inbox = Inbox()
-        self.lease_reads = LeaseReads(core)
-        self.pending = PendingTasks(config)
+        self.counters: Counters = Counters()
+        self.inbox: Inbox = Inbox()
+        self.lease_reads: LeaseReads = LeaseReads(core)
+        self.pending: PendingTasks = PendingTasks(config)
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
         self.storage = storage
         self._connect_machine(check, code)
-        self.announced = Announce(Role.FOLLOWER, statistics.term, None)
+        self.announced: Announce = Announce(Role.FOLLOWER, statistics.term, None)
         """The latest announcement of role, term and leader."""
-        self.announcement = trio.Event()
+        self.announcement: trio.Event = trio.Event()
         """An event that is set, and then replaced, at each new announcement."""
-        self.verdict = trio.Event()
+        self.verdict: trio.Event = trio.Event()
         """Set when this server is outvoted, and when that ends (see `difference_keeper`)."""
         self.failure: Exception | None = None
         """The error that stopped the server, if any."""
-        self.state_discarded = trio.Event()
+        self.state_discarded: trio.Event = trio.Event()
         self.failure_without_state: MachineFailed | None = None
         """See `take_leaders_state`."""
         self.led_term: Term = 0
         """The last term in which this server has led since it started."""
-        self.is_closed = False
+        self.is_closed: bool = False
         self._scopes: list[trio.CancelScope] = []
         self._is_shielded = False
         self._idle = False
@@ -149,7 +149,7 @@ class Loop:
         self._step_due = inf
         """If the next step comes later than this, the delay was a pause of this server."""
         self._last_leader: NodeId | None = None
-        self.full_disk = FullDisk(
+        self.full_disk: FullDisk = FullDisk(
             core, self.applier, self.snapshots, self.inbox, config, refuses=host.directory is None
         )
         self._writer = StorageWriter(storage, self._deliver, self.full_disk.make_room)
@@ -179,10 +179,10 @@ class Loop:
             if code is not None:
                 self.recorder = Recorder(code, storage, digests, self.core)
                 digests.on_digest = self.recorder.digested
-        self.snapshots = SnapshotTaker(
+        self.snapshots: SnapshotTaker = SnapshotTaker(
             host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
         )
-        self.applier = Applier(
+        self.applier: Applier = Applier(
             host,
             storage,
             self.pending,

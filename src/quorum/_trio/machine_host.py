@@ -32,7 +32,7 @@ from quorum._core.log import Log
 from quorum._core.messages import Index, SnapshotMark
 from quorum._machine.sessions import Sessions
 from quorum._machine.state_machine import OnDisk, StateMachine
-from quorum._trio.observer import OBSERVER
+from quorum._trio.observer import OBSERVER, Observer
 from quorum.errors import (
     ConfigError,
     DiskFull,
@@ -87,7 +87,7 @@ class MachineHost:
         """
         self.directory: Path | None = None
         """The directory of an on-disk state machine; None if its snapshots are in the storage."""
-        self.observer = OBSERVER.get()
+        self.observer: Observer | None = OBSERVER.get()
         is_threaded = machine.in_thread and self.observer is None
         self.thread = WorkerThread("state machine") if is_threaded else None
         self._on_disk = machine if isinstance(machine, OnDisk) else None

@@ -78,11 +78,11 @@ class Recorder:
         self, code: CommandCode, storage: Storage, digests: DigestTaker, core: Raft
     ) -> None:
         self.code = code
-        self.has_own_code = bool(code.identity)
+        self.has_own_code: bool = bool(code.identity)
         """False if all commands are those of the library, which the application cannot edit."""
         self.difference: Difference | None = core.statistics().difference
         """The finding, while this server is outvoted or tied."""
-        self.is_recording = False
+        self.is_recording: bool = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
         self._digests, self._core = digests, core
         self._server_id = core.identity.server_id

@@ -82,11 +82,11 @@ class SnapshotTaker:
         self._offloader = offloader
         self._inbox = inbox
         self._counters = counters
-        self.schedule = SnapshotSchedule(inbox, turn)
+        self.schedule: SnapshotSchedule = SnapshotSchedule(inbox, turn)
         self._bytes_on_disk = 0
         """The size of an on-disk state at its last checkpoint."""
         self._closed = False
-        self.why_not_saved = ""
+        self.why_not_saved: str = ""
         """See `Statistics.why_not_saved`."""
         self._pause = RETRY_SECONDS_MIN
         """Seconds to wait after the next failure."""

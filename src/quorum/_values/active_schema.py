@@ -93,10 +93,11 @@ class ActiveSchema:
     def __init__(self, data: bytes, own: Schemas) -> None:
         self.data = data
         """The recorded schemas, as `encode_schemas` has returned them."""
-        self.is_own = data == encode_schemas(own)
+        self.is_own: bool = data == encode_schemas(own)
         """True if this release has the same schemas, so that nothing needs a translation."""
         recorded = {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
-        self.recorded, self._own = recorded, own
+        self.recorded: dict[str, Schema] = recorded
+        self._own = own
         shared = recorded.keys() & own.keys()
         self._writers = {key: Translator(own[key], recorded[key], Purpose.WRITE) for key in shared}
         self._readers = {key: Translator(recorded[key], own[key], Purpose.READ) for key in shared}

@@ -45,9 +45,9 @@ class Form:
         is_optional = len(members) == 2 and NoneType in members
         self._classes = members if is_optional else (NoneType if kind is None else kind,)
         hooks = CONVERTER.hooks(None if kind is NoneType else kind, TYPES_ADVICE)
-        self.plain = hooks.plain
+        self.plain: Callable[[Any], Any] = hooks.plain
         """Converts a value to types that CBOR supports."""
-        self.typed = hooks.typed
+        self.typed: Callable[[Any], Any] = hooks.typed
         """Converts a decoded CBOR value to this type."""
 
     def is_plain(self, value: Any) -> bool:

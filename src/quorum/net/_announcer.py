@@ -39,7 +39,7 @@ class Announcer:
         open_probe: Callable[[NodeId, ServerId, Address], Awaitable[Stream]],
         random: Random,
     ) -> None:
-        self.own = OwnAddress(given)
+        self.own: OwnAddress = OwnAddress(given)
         self.has_fixed_port = False
         self._id, self._peers, self._random = id, peers, random
         self._dial, self._open_probe = dial, open_probe

@@ -69,7 +69,7 @@ class ClientPort:
         self.serve: Serve | None = None
         """None while the server accepts no clients."""
         self._server, self._tls = server, tls
-        self.handshakes = Handshakes()
+        self.handshakes: Handshakes = Handshakes()
         """Those of all callers at this port, including other servers."""
         self._connections: set[Connection] = set()
         self._unchecked: list[Connection] = []

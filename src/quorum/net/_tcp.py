@@ -49,7 +49,7 @@ from quorum.net._framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net._identities import OwnIdentity, Sender
 from quorum.net._link import FindsCluster, Receiver
 from quorum.net._peer import Peer, Process, frames_by_peer
-from quorum.net._tls import Tls, choose_tls, expiry_of
+from quorum.net._tls import BaseTls, Tls, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit._dialler import DialError, Dialler, on_trio
@@ -63,7 +63,7 @@ from quorumkit._net.addresses import (
 from quorumkit._net.listeners import open_tcp_listeners, peer_host
 from quorumkit._net.streams import TlsStream
 from quorumkit._tasks.outage import Outage
-from quorumkit._tls.certificates import certificate_names, uses_secret
+from quorumkit._tls.certificates import CertificateExpiry, certificate_names, uses_secret
 
 __all__ = ["MAGIC", "TcpLinks"]
 
@@ -153,20 +153,20 @@ class TcpLinks(FindsCluster):
             raise ConfigError(f"TcpLinks of {id}: {error}") from error
         self.id = id
         self.cluster = cluster
-        self.tls = choose_tls(tls, secret, secret_file)
-        self.clients = ClientPort(id, self.tls)
-        self.certificate_expiry = expiry_of(id, tls) if isinstance(tls, Tls) else None
+        self.tls: BaseTls | None = choose_tls(tls, secret, secret_file)
+        self.clients: ClientPort = ClientPort(id, self.tls)
+        self.certificate_expiry: CertificateExpiry | None = (
+            expiry_of(id, tls) if isinstance(tls, Tls) else None
+        )
         self._listen = listen
         self._listener = listener
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
-            has_new_port = listen is not None and listen[1] == 0
-            usual = 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
-            bootstrap_wait = 0.0 if has_new_port else usual
+            bootstrap_wait = _default_bootstrap_wait(config, listen)
         self._bootstrap_wait, self._await_founders = bootstrap_wait, await_founders
         self._peers: dict[NodeId, Peer] = {}
-        self.announcer = Announcer(
+        self.announcer: Announcer = Announcer(
             id,
             given.pop(id, None),
             self._peers,
@@ -615,6 +615,11 @@ class TcpLinks(FindsCluster):
         if server_id not in ("", hello.identity.server_id):
             raise ProtocolError(f"a server {name} with another data directory is there: stop it")
         return stream, hello, reader
+
+
+def _default_bootstrap_wait(config: Config, listen: tuple[str, int] | None) -> float:
+    has_new_port = listen is not None and listen[1] == 0
+    return 0.0 if has_new_port else 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
 
 
 def _check_limits(config: Config, bootstrap_wait: float | None) -> None:

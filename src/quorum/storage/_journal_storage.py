@@ -187,8 +187,11 @@ class JournalStorage:
         layout = Layout(place, node, cluster, sync, segment_bytes, fill_bytes)
         outline = Outline(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None
-        self.node, self.cluster = node, cluster
-        self.state_directory = layout.directory / STATE_FOLDER if disk is None else None
+        self.node: NodeId = node
+        self.cluster: str = cluster
+        self.state_directory: Path | None = (
+            layout.directory / STATE_FOLDER if disk is None else None
+        )
         """The directory for an `OnDisk` state machine; None on a simulated disk."""
         self._layout = layout
         disk = disk if disk is not None else RealDisk()

@@ -49,9 +49,10 @@ class Reference:
     ) -> None:
         self.index: Index = 0
         """The last entry that any server has applied."""
-        self.refusal = ""
+        self.refusal: str = ""
         """The reason of the last command that failed."""
-        self.run, self._machine, self._invariant = run, machine, invariant
+        self.run: Run = run
+        self._machine, self._invariant = machine, invariant
         self._version = 1
         self._commands: dict[Index, Entries] = {}
         self._results: dict[Index, Any] = {}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from random import Random
 from typing import Any, Final
 
 import trio
@@ -36,7 +37,7 @@ class SimulatedCluster(Cluster[Any]):
     """The workloads that run in the process of a server."""
 
     def __attrs_post_init__(self) -> None:
-        self.make_random = lambda _name: self.run.draw_random()
+        self.make_random: Callable[[NodeId], Random] = lambda _name: self.run.draw_random()
         for name in self.members.voters:
             self.storages[name] = MemoryStorage(members=self.members, random=self.run.draw_random())
 

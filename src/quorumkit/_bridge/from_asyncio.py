@@ -56,7 +56,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         self, portal: Portal, make_error: MakeError, managers: Sequence[object] = ()
     ) -> None:
         super().__init__(portal, make_error, managers)
-        self.loop = asyncio.get_running_loop()
+        self.loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
         self._submitted: deque[tuple[Startable[Any], asyncio.Future[Any]]] = deque()
         self._is_posted = False
         """True from the first of the `_submitted` calls until the trio thread takes them."""

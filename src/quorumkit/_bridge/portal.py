@@ -82,7 +82,7 @@ class Portal:
         self._refused: deque[tuple[Ended, Reply[Any]]] = deque()
         """Calls that fail as soon as `_problem` is known."""
         self._process = os.getpid()
-        self.thread = get_ident()
+        self.thread: int = get_ident()
         """The identifier of the thread that runs trio."""
         self.open_blocks: dict[trio.Event, trio.Event] = {}
         """Context managers that other threads entered.

@@ -48,7 +48,7 @@ class DialError(ConnectionError):
 
     def __init__(self, message: str, errors: Iterable[Exception] = ()) -> None:
         super().__init__(message)
-        self.errors = tuple(errors)
+        self.errors: tuple[Exception, ...] = tuple(errors)
         """The error of each attempt; a `TimeoutError` stands for no answer."""
 
     @property
@@ -226,7 +226,7 @@ class Race:
         """The attempts under way, each with its deadline."""
         self._errors: dict[Attempt, Exception] = {}
         self._next_attempt_at = now
-        self.deadline = now
+        self.deadline: float = now
         self.lookups: list[Lookup] = []
         """The lookups to start. Those of an earlier race that are still under way are shared."""
         for server in servers:

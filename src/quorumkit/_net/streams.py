@@ -31,8 +31,11 @@ class Encryption:
 
     def __init__(self, context: ssl.SSLContext, *, server_side: bool = False) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        self.is_established = self.has_received = False
+        self.ssl_object: ssl.SSLObject = context.wrap_bio(
+            self._incoming, self._outgoing, server_side=server_side
+        )
+        self.is_established: bool = False
+        self.has_received: bool = False
         self.decrypt(b"")  # a client makes the first message of the handshake
 
     def encrypt(self, data: Bytes) -> bytes:
@@ -64,7 +67,8 @@ class TlsStream(trio.abc.Stream):
     """
 
     def __init__(self, raw: trio.SocketStream, encryption: Encryption) -> None:
-        self.raw, self.encryption = raw, encryption
+        self.raw: trio.SocketStream = raw
+        self.encryption: Encryption = encryption
         self._decrypted = b""
 
     async def do_handshake(self) -> None:

@@ -38,7 +38,7 @@ class Poll:
     def __init__(self) -> None:
         self.acknowledged: dict[Name, None] = {}
         """The members that have acknowledged the query so far, if `acks` was set."""
-        self.is_rejected = False
+        self.is_rejected: bool = False
         """True if the query was not sent because a limit was reached."""
         self._answers: deque[Response] = deque()  # the core limits them to `answers_max`
         self._closed = False

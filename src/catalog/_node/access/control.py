@@ -58,8 +58,8 @@ class AccessControl:
         self._servers = servers
         registry_type: Any = servers.registry_type
         self._has_own_check = registry_type._allows is not BaseRegistry._allows  # noqa: SLF001 - hidden from clients
-        self.enforcement = EnforcementFollower(membership, servers)
-        self.tokens = AgentTokens(config.acl, config.data_dir, server=config.server)
+        self.enforcement: EnforcementFollower = EnforcementFollower(membership, servers)
+        self.tokens: AgentTokens = AgentTokens(config.acl, config.data_dir, server=config.server)
         self.tokens.is_enabled = lambda: self.enforcement.value.enabled
         self._saved = None if config.server else SavedTokens(config.data_dir)
         self._known = KnownTokens(servers, nursery, self._saved, authorizer.has_expired)

@@ -61,12 +61,12 @@ class GossipView:
         agents: KnownAgents,
         is_allowed: Callable[[str], bool] | None = None,
     ) -> None:
-        self.is_allowed = is_allowed or config.acl.allows_gossip
+        self.is_allowed: Callable[[str], bool] = is_allowed or config.acl.allows_gossip
         self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
         """The instances, keyed by lower-case service name."""
         self.indexes: dict[Topic, int] = {}
         """The index of each topic. Empty while no agent uses gossip replication."""
-        self.serverless = config.serverless
+        self.serverless: bool = config.serverless
         self._config = config
         self._gossip = gossip
         self._agents = agents

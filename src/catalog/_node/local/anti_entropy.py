@@ -44,7 +44,7 @@ class AntiEntropy:
         """Tells whether a program may register a service again after the agent's restart."""
         self._accepted = accepted
         """Is called when the catalog has accepted a definition that was made with a token."""
-        self.index = 0
+        self.index: int = 0
         """The index at which the catalog had all changes that are written."""
         self._started = self._compare_at = self._outputs_at = trio.current_time()
         """When the agent started, when to compare everything, and when also the outputs."""

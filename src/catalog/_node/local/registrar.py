@@ -65,7 +65,8 @@ class Registrar:
         config, agents = membership.config, membership.agents
         self._config, self._agents, self._gossip = config, agents, membership.gossip
         self._read_node, self._random, self._started = read_node, random, trio.current_time()
-        local = self.local = LocalState(node_of(agents.me), lambda key: self._publisher.note(key))  # noqa: PLW0108 - it does not exist yet
+        local = LocalState(node_of(agents.me), lambda key: self._publisher.note(key))  # noqa: PLW0108 - it does not exist yet
+        self.local: LocalState = local
         self._publisher = RecordPublisher(
             local,
             membership.gossip,
@@ -78,7 +79,7 @@ class Registrar:
         self._disk, self._writer = Saver(local, files), NodeWriter(local, servers)
         living = lambda: sum(one.alive for one in agents.present.values())
         returning = None if files is None else files.saved.others
-        self.anti_entropy = AntiEntropy(
+        self.anti_entropy: AntiEntropy = AntiEntropy(
             local,
             self._writer,
             SyncInterval(config.sync_interval, random, living),

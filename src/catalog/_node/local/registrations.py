@@ -148,7 +148,7 @@ class LocalState:
         self.redefined: dict[str, None] = {}
         """IDs of checks that were added, removed or redefined; the reader removes them. TTL
         checks are left out, because the agent does not run them."""
-        self.has_new_results = False
+        self.has_new_results: bool = False
         """True if a status has changed or a TTL was renewed; the reader resets it."""
         self._owners: dict[str, str] = {GOSSIP_CHECK: NODE}
         """The registration of each check, by check ID."""

@@ -54,9 +54,11 @@ class CheckedCaller(Caller):
     ) -> None:
         """`report` gets each denial that report-only mode does not enforce."""
         super().__init__()
-        self.bearer, self.accessor = bearer, bearer.accessor
-        self.permissions = permissions_of(bearer)
-        self.report_only, self._report = report_only, report
+        self.bearer: Bearer = bearer
+        self.accessor: str = bearer.accessor
+        self.permissions: Permissions = permissions_of(bearer)
+        self.report_only: bool = report_only
+        self._report = report
         self._has_hidden = False
         self._is_told = self.accessor != ANONYMOUS.accessor
 

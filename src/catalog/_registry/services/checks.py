@@ -10,7 +10,7 @@ Durations are in seconds. Thresholds count consecutive results.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, TypeAlias
 
 from attrs import Attribute, field, frozen
@@ -41,7 +41,8 @@ class Status(enum.Enum):
     WARNING = "warning"
     CRITICAL = "critical"
 
-    __hash__ = object.__hash__  # that of `Enum` is a Python function, and statuses are often keys
+    # `Enum.__hash__` is a slow Python function, and statuses are often keys.
+    __hash__: ClassVar[Callable[[object], int]] = object.__hash__
 
 
 SEVERITY = {Status.PASSING: 0, Status.WARNING: 1, Status.CRITICAL: 2}

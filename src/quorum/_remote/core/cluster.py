@@ -23,11 +23,13 @@ class KnownCluster:
 
     def __init__(self, servers: Servers, *, is_pinned: bool = True) -> None:
         self._find = servers if callable(servers) else None
-        self.given = {} if callable(servers) else dict(map(_parse_server, servers))
+        self.given: dict[Address, str] = (
+            {} if callable(servers) else dict(map(_parse_server, servers))
+        )
         self._learned: dict[Address, str] = {}
         if not self.given and self._find is None:
             raise ConfigError("a client needs the address of at least one server")
-        self.names = self.given
+        self.names: dict[Address, str] = self.given
         """The name that each server's certificate must contain, by the server's address."""
         self.id: ClusterId = ""
         self.is_pinned = is_pinned

@@ -18,7 +18,8 @@ class SessionWindow:
         """`answer` is the result of `open_request`. Raise `ConfigError` if it is not a session."""
         match answer:
             case [int(id), int(ttl_ms), int(size)] if min(id, ttl_ms, size) > 0:
-                self.id, self._ttl, self._size = id, ttl_ms / 1000, size
+                self.id: int = id
+                self._ttl, self._size = ttl_ms / 1000, size
             case _:
                 raise ConfigError(
                     f"the servers answered {answer!r:.100}, which is not a session: their state "

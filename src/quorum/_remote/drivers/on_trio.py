@@ -43,7 +43,8 @@ class TrioDriver(ClientDriver):
         self, core: ClientCore, nursery: trio.Nursery, open_stream: OpenStream | None
     ) -> None:
         super().__init__(core, trio.lowlevel.current_clock().current_time)
-        self.nursery, self._open_stream = nursery, open_stream
+        self.nursery: trio.Nursery = nursery
+        self._open_stream = open_stream
         self._streams: dict[ClientConnection, _Stream] = {}
         self._has_new_calls, self._timer = Wakeup(), trio.CancelScope()
         self._senders = 0
