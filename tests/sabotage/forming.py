@@ -15,6 +15,7 @@ from tests.sabotage.rows import Named, broken
 
 IDENTITY = "tests/catalog/cluster/test_identity.py::"
 FORMING = "tests/catalog/cluster/test_forming.py::"
+AUTOPILOT = "tests/catalog/cluster/test_autopilot.py::"
 FOLLOWS = IDENTITY + "test_a_client_does_not_follow_an_address_into_another_cluster"
 
 
@@ -94,6 +95,17 @@ def lost_voter_removed(patch):
         return remove(members, states)
 
     patch.setattr(autopilot, "_remove_departed", remove_silent)
+
+
+@broken(Named(AUTOPILOT + "test_dead_voters_are_removed_down_to_the_minimum"))
+def voters_removed_below_the_minimum(patch):
+    """The autopilot removes dead voters however few remain."""
+    remove = autopilot._remove_dead_voters
+
+    def remove_all(members, states, config):
+        return remove(members, states, evolve(config, voters_min=min(config.voters_min, 1)))
+
+    patch.setattr(autopilot, "_remove_dead_voters", remove_all)
 
 
 @broken(Named(FORMING + "test_a_new_server_is_ready_only_when_it_votes"))

@@ -31,6 +31,7 @@ def test_no_step_breaks_a_guarantee():
 
     assert counts.keys() >= {f"step: {step.__name__}" for step in STARTS + STEPS}
     assert counts.keys() >= {
+        "servers stop without leaving",
         "reads",
         "order: written",
         "order: Unavailable",

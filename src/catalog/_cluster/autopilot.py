@@ -9,9 +9,11 @@ time, and each is safe by itself (joint consensus):
   commands is neither added nor promoted.
 * A learner that has been *healthy* for some time becomes a voter. Each server reports its own
   health, by the rules of `quorum.health`.
-* If a voter is silent at that time, the new one takes its place, in the same change. A lost voter
-  is never removed otherwise: the quorum would shrink with each failure. So the promotion waits
-  until each voter is silent, or has answered since the learner became healthy.
+* If a voter is silent at that time, the new one takes its place, in the same change. So the
+  promotion waits until each voter is silent, or has answered since the learner became healthy.
+* If `voters_min` is set, *dead* voters are removed down to that number (Consul's dead server
+  cleanup with `MinQuorum`). One that returns is added like a new server. Without a minimum they
+  stay, because the quorum would shrink with each failure.
 * Servers that have *left*, even the leader, are removed immediately in a single change: they wait
   only briefly, and may be a majority. A learner that gossip has lost is removed, too.
 
@@ -65,6 +67,10 @@ class ServerState:
         """True if the server may become a learner, or a voter once it is stable."""
         return self.status is GossipStatus.ALIVE and self.responds and not self.lacks
 
+    def is_dead_for(self, seconds: float) -> bool:
+        """Return whether gossip has lost this voter, and Raft has had no answer for this long."""
+        return self.status is not GossipStatus.ALIVE and self.silent and self.contact >= seconds
+
 
 @define
 class HealthTracker:
@@ -115,6 +121,7 @@ def decide(
         _remove_departed(members, states)
         or _remove_learners(members, states, config)
         or _promote(members, states, config)
+        or _remove_dead_voters(members, states, config)
         or _add_learner(members, states)
     )
 
@@ -165,6 +172,19 @@ def _promote(
             promoted, why = without(promoted, lost[0]), f"{why} instead of {lost[0]}, which is lost"
         if len(promoted.voters) <= SERVERS_MAX and _is_safe(promoted.voters, states):
             return promoted, why
+    return None
+
+
+def _remove_dead_voters(
+    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> tuple[quorum.lowlevel.Members, str] | None:
+    surplus = len(members.voters) - config.voters_min
+    if not (config.remove_lost and config.voters_min and surplus > 0):
+        return None
+    dead = [name for name in members.voters if states[name].is_dead_for(config.stable_seconds)]
+    rest = without(members, *dead[:surplus])
+    if dead and _is_safe(rest.voters, states):
+        return rest, "; ".join(f"{name} is lost: the voter is removed" for name in dead[:surplus])
     return None
 
 

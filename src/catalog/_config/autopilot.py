@@ -28,12 +28,14 @@ class AutopilotConfig:
     interval: float = field(default=2.0, converter=_float, validator=SECONDS)
     """Seconds between server health checks."""
     stable_seconds: float = field(default=10.0, converter=_float, validator=SECONDS)
-    """How long a learner must stay healthy before it is promoted to voter, in seconds."""
+    """How long a learner must stay healthy before it is promoted to voter, in seconds. With
+    `voters_min`, also how long a lost voter must be silent before it is removed."""
     remove_lost: bool = field(default=True, validator=instance_of(bool))
-    """Replace lost voters with new ones, and remove lost learners."""
+    """Replace lost voters with new ones, and remove lost learners. With `voters_min`, also remove
+    lost voters."""
     voters_min: int = field(default=0, validator=check_count)
-    """The number of voters that the cluster should have. With fewer, lost voters are not replaced,
-    and `operator health` expects more servers."""
+    """The minimum number of voters. If set, lost voters are removed as long as this many remain.
+    With fewer, lost voters are not replaced, and `operator health` expects more servers."""
 
 
 @frozen

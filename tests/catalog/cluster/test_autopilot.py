@@ -24,6 +24,7 @@ YOUNG = ServerState(GossipStatus.ALIVE, healthy=True, stable=9.9)
 ILL = ServerState(GossipStatus.ALIVE)
 SILENT = ServerState(GossipStatus.ALIVE, silent=True)
 LOST = ServerState(GossipStatus.LOST, silent=True)
+DEAD = evolve(LOST, contact=10.0)
 LEFT = ServerState(GossipStatus.LEFT)
 UNKNOWN = ServerState(GossipStatus.UNKNOWN)
 
@@ -87,6 +88,29 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
 def test_one_change_at_a_time_each_of_them_safe(voters, learners, seen, after):
     """The leader is a."""
     assert after == decided(members(voters, learners), seen)
+
+
+@pytest.mark.parametrize(
+    ("settings", "seen", "voters"),
+    [
+        ({"voters_min": 3}, {"d": DEAD, "e": DEAD}, "abc"),
+        ({"voters_min": 4}, {"d": DEAD, "e": DEAD}, "abce"),
+        ({"voters_min": 5}, {"d": DEAD, "e": DEAD}, None),
+        ({"voters_min": 6}, {"d": DEAD, "e": DEAD}, None),
+        ({}, {"d": DEAD, "e": DEAD}, None),
+        ({"voters_min": 3, "remove_lost": False}, {"e": DEAD}, None),
+        ({"voters_min": 3}, {"e": evolve(DEAD, status=GossipStatus.UNKNOWN)}, "abcd"),
+        ({"voters_min": 3}, {"e": evolve(DEAD, status=GossipStatus.ALIVE)}, None),
+        ({"voters_min": 3}, {"e": evolve(DEAD, silent=False)}, None),
+        ({"voters_min": 3}, {"e": evolve(DEAD, contact=9.9)}, None),
+        ({"voters_min": 3}, {"c": ILL, "d": ILL, "e": DEAD}, None),
+    ],
+)
+def test_dead_voters_are_removed_down_to_the_minimum(settings, seen, voters):
+    """Gossip and Raft must agree that they are dead, and most of the rest must be healthy."""
+    after = decided(members("abcde"), FIVE | seen, rules=AutopilotConfig(**settings))
+
+    assert (voters and (voters, "")) == after
 
 
 def test_nothing_is_decided_while_a_change_is_under_way():

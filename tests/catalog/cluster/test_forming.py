@@ -11,7 +11,7 @@ from attrs import Factory, define, evolve
 
 import quorum
 import rumor
-from catalog import BaseRegistry
+from catalog import AutopilotConfig, BaseRegistry
 from catalog.limits import SERVERS_MAX
 from catalog.operator import AgentStatus, Membership, Operator
 from catalog.testing import open_cluster
@@ -110,6 +110,30 @@ async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_c
         await trio.sleep(5)
         report = await first.call(Operator.health)
         assert (0, 1) == (report.failure_tolerance, report.tolerance_expected)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("one_way", [False, True])
+async def test_partitioned_voters_are_removed_and_return_by_themselves(autojump_clock, one_way):
+    """The leader is one of them. Afterwards the cluster tolerates two failures again."""
+
+    def configure(config):
+        return evolve(config, autopilot=AutopilotConfig(voters_min=3))
+
+    async with open_cluster(Tickets, servers=5, clients=0, configure=configure) as cluster:
+        await trio.sleep(5)
+        leader = await cluster.leader()
+        follower, *majority = sorted(cluster.nodes.keys() - {leader.name})
+        cluster.partition(leader.name, follower, one_way=one_way)
+        await trio.sleep(30)
+        assert majority == await voters_of(cluster.nodes[majority[0]])
+
+        cluster.heal()
+        await trio.sleep(50)
+        assert 5 == len(await voters_of(leader))
+        for name in majority[:2]:
+            await cluster.crash(name)
+        await leader.do(Tickets.touch)
 
 
 async def test_a_dead_voter_is_given_up_after_gossip_has_forgotten_it(autojump_clock):

@@ -56,8 +56,9 @@ class Platform:
 class Deployment:
     """A cluster with the default name. Its servers are `s1`, `s2` and so on, like anybody's."""
 
-    def __init__(self, name: str, platform: Platform) -> None:
+    def __init__(self, name: str, platform: Platform, *, voters_min: int = 0) -> None:
         self.name, self.platform, self.random = name, platform, platform.random
+        self.voters_min = voters_min
         self.release = platform.first
         """The release of new pods."""
         self.servers: list[Pod] = []
@@ -92,7 +93,7 @@ class Deployment:
             insecure=True,
             gossip=GOSSIP,
             raft=self._raft,
-            autopilot=AutopilotConfig(interval=3.0, stable_seconds=4.0),
+            autopilot=AutopilotConfig(interval=3.0, stable_seconds=4.0, voters_min=self.voters_min),
             **settings,
         )
         self._pods.append(Pod(config, self.release, platform.network, platform.nursery))

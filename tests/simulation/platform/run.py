@@ -61,7 +61,8 @@ async def _play(directory: Path, random: Random, report: Report) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(network.run)
             platform = Platform(random, network, nursery, directory, report.counts, *releases)
-            cluster = Deployment("shop", platform)
+            voters_min = 3 if report.seed // len(STEPS) % 2 else 0  # each step runs with both
+            cluster = Deployment("shop", platform, voters_min=voters_min)
             for step in steps:
                 report.procedure = f"{report.procedure} {step.__name__}".strip()
                 platform.note(f"step: {step.__name__}")

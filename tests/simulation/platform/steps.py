@@ -14,6 +14,9 @@ from tests.simulation.platform.deployment import Deployment
 from tests.simulation.platform.ledger import RECOVERY_INDEXES, Caller
 from tests.simulation.platform.pods import Pod
 
+CLEANUP_SECONDS = 60.0
+"""The time in which gossip must detect stopped servers, and the autopilot remove them."""
+
 # The first start.
 
 
@@ -69,7 +72,7 @@ async def lose_server(cluster: Deployment) -> None:
     network.cut(links)
     await cluster.stop([] if links else [pod])
     await trio.sleep(cluster.random.choice((8.0, 40.0)))
-    voters = [peer.name for peer in (await cluster.ask(Operator.peers)).peers if peer.voter]
+    voters = await _voters(cluster)
     require(pod.name in voters, "A lost voter stays", f"{pod} is not among {voters}")
     report = await cluster.ask(Operator.health)
     require(not report.healthy, "One server can stop", f"all is said to be well without {pod}")
@@ -78,9 +81,9 @@ async def lose_server(cluster: Deployment) -> None:
 
 
 async def scale(cluster: Deployment) -> None:
-    """The cluster grows to five servers. Then any two leave, each once all probes pass."""
+    """The cluster grows to five servers. Then any two leave, or with `voters_min` just stop."""
     await cluster.start([cluster.add_server() for _ in range(2)])
-    await _shrink(cluster)
+    await (_shrink_without_leaving if cluster.voters_min else _shrink)(cluster)
 
 
 async def start_others_in_an_outage(cluster: Deployment) -> None:
@@ -211,6 +214,23 @@ async def _shrink(cluster: Deployment) -> None:
         await pod.leave()
         await cluster.stop([pod])
         cluster.servers.remove(pod)
+
+
+async def _shrink_without_leaving(cluster: Deployment) -> None:
+    await cluster.wait_ready()
+    cluster.platform.note("servers stop without leaving")
+    while len(cluster.servers) > 3:
+        pod = cluster.choose()
+        await cluster.stop([pod])
+        cluster.servers.remove(pod)
+    deadline = trio.current_time() + CLEANUP_SECONDS
+    while len(await _voters(cluster)) > 3:
+        require(trio.current_time() < deadline, "Progress", "the stopped servers are still voters")
+        await trio.sleep(1.0)
+
+
+async def _voters(cluster: Deployment) -> list[str]:
+    return [peer.name for peer in (await cluster.ask(Operator.peers)).peers if peer.voter]
 
 
 STARTS = (start_together, start_with_a_loss, start_alone)

@@ -68,6 +68,8 @@ class Flags:
         serverless: Run a cluster without servers: services spread by gossip, and there are no keys,
             sessions or locks.
         bootstrap_expect: The number of servers that bootstrap a new cluster together: 1, 3 or 5.
+        voters_min: Remove dead servers automatically, as long as this many voters remain. Default:
+            a dead server stays a voter until it is replaced.
         data_dir: The directory for the Raft log and registrations. Default: keep them in memory.
         bind: The address to listen on, which other agents must be able to reach.
         advertise: The address at which other agents reach this one. Set it behind NAT, or when
@@ -99,6 +101,7 @@ class Flags:
     server: bool = False
     serverless: bool = False
     bootstrap_expect: Count | None = None
+    voters_min: Count | None = None
     data_dir: Directory | None = None
     bind: Address = DEFAULT_AGENT
     advertise: Address | None = None
@@ -320,6 +323,7 @@ def _from_flags(flags: Flags) -> catalog.AgentConfig:
             join=flags.join,
             retry_join=flags.join_timeout,
             bootstrap_expect=flags.bootstrap_expect or 0,
+            autopilot=catalog.AutopilotConfig(voters_min=flags.voters_min or 0),
             **places,
         )
     except (ValueError, TypeError) as error:
@@ -336,8 +340,13 @@ def as_flags(text: str) -> str:
 
 def _check_flags(flags: Flags) -> None:
     """Reject conflicting flags."""
-    servers = {"--bootstrap-expect": flags.bootstrap_expect, "--data-dir": flags.data_dir}
-    others = {"--server": flags.server, "--join": flags.join, "--advertise": flags.advertise}
+    servers = {"--bootstrap-expect": flags.bootstrap_expect, "--voters-min": flags.voters_min}
+    others = {
+        "--data-dir": flags.data_dir,
+        "--server": flags.server,
+        "--join": flags.join,
+        "--advertise": flags.advertise,
+    }
     if flags.dev:
         for flag, value in (servers | others).items():
             if value:
@@ -348,8 +357,9 @@ def _check_flags(flags: Flags) -> None:
             "a server needs --data-dir, or else --bootstrap-expect: 1 to be alone, 3 or 5 to "
             "found a cluster with others"
         )
-    if flags.bootstrap_expect and not flags.server:
-        raise ValueError("--bootstrap-expect is for servers only: add --server, or leave it out")
+    for flag, value in servers.items():
+        if value and not flags.server:
+            raise ValueError(f"{flag} is for servers only: add --server, or leave it out")
     if flags.bind.startswith(("0.0.0.0:", "[::]:")) and not flags.advertise:
         raise ValueError(
             f"--bind {flags.bind} listens on all interfaces: "
