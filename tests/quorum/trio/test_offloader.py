@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,10 +16,11 @@ import trio
 from attrs import define, field
 
 from quorum import Config, command
-from quorum._machine import child_process
+from quorum._machine import child_process, memory_limit
 from quorum._machine.child_process import ChildLost, can_fork, chunks_from_child
 from quorum._objects.object_snapshot import ObjectSnapshots
 from quorum._objects.replicated_object import INLINE_VALUES_MAX
+from quorum._trio.offloader import Offloader
 from quorum._values.conversion import Form
 from quorum.errors import SnapshotFailed
 from quorum.lowlevel import Replicated, open_replica
@@ -219,3 +221,89 @@ def test_a_child_holds_no_files_of_its_parent_and_ends_with_its_reader(tmp_path)
     del chunks
     with pytest.raises(ProcessLookupError):
         os.kill(int(path.readlink().name), 0)
+
+
+MIB = 1 << 20
+CGROUP_LAYOUTS = {
+    "v1": ("4:memory:", "memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
+    "v2": ("0::", "", "memory.max", "memory.current", ""),
+}
+
+
+@pytest.fixture(params=CGROUP_LAYOUTS)
+def set_limit(request, tmp_path, monkeypatch):
+    """Stand-ins for the kernel's files. A process of 100 MiB is in the cgroup `pod/container`."""
+    line, mount, limit_file, usage_file, total = CGROUP_LAYOUTS[request.param]
+    unlimited = "max" if request.param == "v2" else 9223372036854771712
+    monkeypatch.setattr(memory_limit, "PROCESS", tmp_path)
+    monkeypatch.setattr(memory_limit, "CGROUPS", tmp_path)
+    monkeypatch.setattr(child_process, "running_children", children := set())
+    monkeypatch.setattr("quorum._trio.offloader.running_children", children)
+    (tmp_path / "cgroup").write_text(f"1:cpu:/other\n{line}/pod/container\n")
+    (tmp_path / "status").write_text("Name:\tpython\nRssAnon:\t  102400 kB\n")
+
+    def set_limit(limit, *, used=100, cache=0, group=""):
+        (folder := tmp_path / mount / group).mkdir(parents=True, exist_ok=True)
+        (folder / limit_file).write_text(f"{limit * MIB if limit else unlimited}\n")
+        (folder / usage_file).write_text(f"{used * MIB}\n")
+        (folder / "memory.stat").write_text(f"shmem {MIB}\n{total}inactive_file {cache * MIB}\n")
+
+    return set_limit
+
+
+@pytest.mark.parametrize("group", ["", "pod", "pod/container"])
+def test_a_child_must_fit_into_the_limit_of_each_ancestor(set_limit, group):
+    """Other processes count against the limit, and the page cache does not."""
+    set_limit(None, group="pod/container")
+    assert 0 == memory_limit.missing_bytes(children=1)
+    set_limit(500, used=490, group=group)
+    assert 290 * MIB == memory_limit.missing_bytes(children=1)
+    set_limit(500, used=490, cache=390, group=group)
+    assert 0 == memory_limit.missing_bytes(children=1)
+
+
+async def test_a_server_forks_only_while_its_memory_limit_leaves_room(forks, set_limit, caplog):
+    """Otherwise a thread takes its snapshots, and the log says so once."""
+    set_limit(140)
+    async with open_cluster(Numbers, names=["a"], config=quick()) as cluster:
+        for limit, has_forked in ((140, False), (140, False), (1000, True)):
+            set_limit(limit)
+            await cluster.replicas["a"].do(Numbers.add)
+            await cluster.servers["a"].take_snapshot()
+            assert has_forked == bool(forks)
+
+    assert 1 == caplog.text.count("raise the limit by at least 260 MiB")
+
+
+async def test_two_children_do_not_count_on_the_same_memory(forks, set_limit):
+    """A digest and a snapshot may begin at the same entry."""
+    set_limit(500)
+    offloader = Offloader(fork=True)
+    for expected in (1, 2):
+        results = [await offloader.run(lambda: b"state") for _ in range(2)]
+        assert [b"state"] * 2 == [await offloader.collect(one) for one in results]
+        assert expected == len(forks)
+
+
+def test_a_fork_does_not_depend_on_the_limit_of_open_files(forks, monkeypatch):
+    """Some Pythons close a range one by one. The child still keeps no file but its pipe."""
+    close_range, sizes = os.closerange, []
+
+    def count_and_close(low, high):
+        sizes.append(high - low)
+        close_range(low, min(high, 10_000))
+
+    def report():
+        files = [path for path in list(Path("/proc/self/fd").iterdir()) if path.exists()]
+        return b"%d %d" % (sum(sizes), len(files))
+
+    monkeypatch.setattr(os, "sysconf", lambda _: 1 << 30)
+    monkeypatch.setattr(os, "closerange", count_and_close)
+    below, above = os.pipe(), os.pipe()
+    for descriptor in below:  # the child's pipe gets these numbers
+        os.close(descriptor)
+    attempts, still_open = map(int, b"".join(chunks_from_child(report)).split())
+    for descriptor in above:
+        os.close(descriptor)
+
+    assert (True, 1) == (attempts < 10_000, still_open)
