@@ -22,7 +22,9 @@ from quorum.storage import CHUNK_BYTES, SPARE_SNAPSHOTS_MAX
 from quorum.storage import _journal_storage as journal_storage
 from quorum.storage import _segment_writer as segment_writer
 from quorum.storage._disk import RealDisk
+from quorum.storage._journal_files import segment_name
 from quorum.storage._journal_storage import PROBE_WRITES, SHORT_ENTRIES, JournalStorage
+from quorum.storage._snapshot_file import snapshot_name
 from quorum.storage._worker_thread import WorkerThread
 from quorum.testing._storages import entries, write
 from quorumkit import _system as system
@@ -545,3 +547,38 @@ async def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
     modes = {path.stat().st_mode & 0o077 for path in (tmp_path / "data").iterdir()}
 
     assert modes == {0}
+
+
+@pytest.mark.parametrize("kind", ["snapshot", "segment"])
+async def test_a_file_that_another_program_reads_is_deleted_later(tmp_path, monkeypatch, kind):
+    """Windows refuses to delete an open file. The journal carries on, and can restart meanwhile."""
+    held = tmp_path / (segment_name(1) if kind == "segment" else snapshot_name(SnapshotMark(50, 1)))
+    remove = RealDisk.remove
+
+    def remove_as_on_windows(disk, path):
+        if path == held and not reader.closed:
+            raise PermissionError(errno.EACCES, "it is being used by another process")
+        remove(disk, path)
+
+    async def save(last):
+        for first in range(last - 49, last, 10):
+            await storage.persist([write(entries(first, *[1] * 10))])
+        await storage.save_snapshot(SnapshotMark(last, 1), b"state")
+        return Trim(SnapshotMark(last, 1), last + 1, 1)
+
+    if not system.IS_WINDOWS:
+        monkeypatch.setattr(RealDisk, "remove", remove_as_on_windows)
+    storage = JournalStorage(tmp_path, node="n1", cluster="test", segment_bytes=1000, sync=False)
+    await storage.load()
+    order = await save(50)
+    with held.open("rb") as reader:
+        await storage.trim(order)
+        await storage.trim(await save(100))
+        await storage.close()
+        storage = journal(tmp_path)
+        assert 100 == (await storage.load()).mark.index
+        assert held.exists()
+    await storage.trim(await save(150))
+    await storage.close()
+
+    assert not held.exists()
