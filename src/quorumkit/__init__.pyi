@@ -43,6 +43,7 @@ from quorumkit._system import require_real_threads as require_real_threads
 from quorumkit._system import switch_threads_often as switch_threads_often
 from quorumkit._system import sync_directory as sync_directory
 from quorumkit._system import sync_file as sync_file
+from quorumkit._system import temporary_root as temporary_root
 from quorumkit._tasks.backoff import pauses as pauses
 from quorumkit._tasks.nursery import background_tasks as background_tasks
 from quorumkit._tasks.outage import Outage as Outage

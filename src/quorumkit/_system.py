@@ -454,3 +454,20 @@ def allow_open_files(wanted: int) -> int:
             resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, limits[1]))
             return allowed
     return files
+
+
+def temporary_root() -> Path:
+    """Return the directory for temporary files: the usual one, or else Linux's `/dev/shm`.
+
+    A container with a read-only root can write only to the latter, which is in memory and often
+    limited to 64 MiB. Raises `FileNotFoundError` if neither is writable.
+    """
+    import tempfile  # noqa: PLC0415 - most programs never need it
+
+    try:
+        return Path(tempfile.gettempdir())
+    except FileNotFoundError:
+        memory = Path("/dev/shm")  # noqa: S108 - callers create their files with `tempfile`
+        if not os.access(memory, os.W_OK):
+            raise
+        return memory

@@ -149,3 +149,12 @@ async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(a
     found = await client.get("key/1")
     assert found is not None
     assert (big + bytes(1), at) == (found.value, found.modify_index)
+
+
+async def test_a_snapshot_needs_no_temporary_directory(read_only_root):
+    """An agent with a read-only root can answer `GET /v1/snapshot`."""
+    async with open_agent(AgentConfig.dev(bind="127.0.0.1:0")) as agent:
+        await agent.put("color", b"green")
+        _, data = await save(agent)
+
+    assert 1 == describe(data)["keys"]

@@ -30,7 +30,7 @@ from attrs import define, field, frozen
 
 from quorum._variables import PREFIX
 from quorumkit._net.ports import free_ports
-from quorumkit._system import NEW_PROCESS_GROUP
+from quorumkit._system import NEW_PROCESS_GROUP, temporary_root
 from quorumkit._tasks.nursery import background_tasks
 
 READY_SECONDS_MAX: Final = 60.0
@@ -216,7 +216,7 @@ async def run_node(
     """Run one process until cancelled, and show its error output if it had an exception."""
     # The variables may describe a real server on this machine, with its port.
     variables = {name: text for name, text in os.environ.items() if not name.startswith(PREFIX)}
-    with tempfile.TemporaryFile("w+", errors="replace") as errors:
+    with tempfile.TemporaryFile("w+", errors="replace", dir=temporary_root()) as errors:
         try:
             await trio.run_process(  # type: ignore[call-overload,unused-ignore]
                 argv,

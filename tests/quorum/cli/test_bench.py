@@ -200,3 +200,10 @@ def test_an_interrupt_leaves_no_process_and_no_directory(tmp_path, number):
     assert not list(tmp_path.iterdir())
     assert process.returncode == 130
     assert "Traceback" not in notes
+
+
+@pytest.mark.long
+def test_a_benchmark_needs_no_temporary_directory(read_only_root, monkeypatch):
+    """It can run in a container with a read-only root."""
+    monkeypatch.chdir(ROOT)
+    assert main(["bench", SHOP, "order(Order('tea'))", "--callers=1", "--seconds=0.05"]) == 0

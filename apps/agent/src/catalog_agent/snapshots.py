@@ -23,6 +23,7 @@ from catalog import BaseCatalog, Indeterminate, PermissionDenied, ProtocolError,
 from catalog_agent.features.restores import CHUNK_BYTES, RESTORE_BYTES_MAX, Restores
 from quorum.backup import Backup
 from quorum.errors import StorageError
+from quorumkit import temporary_root
 
 log = logging.getLogger("catalog")
 
@@ -45,7 +46,7 @@ COUNTED: Final = {
 
 async def save(catalog: BaseCatalog) -> tuple[int, bytes]:
     """Return the index and the content of a backup file; see `BaseCatalog.backup`."""
-    with TemporaryDirectory() as directory:  # only its owner may read it
+    with TemporaryDirectory(dir=temporary_root()) as directory:  # only its owner may read it
         path = trio.Path(directory, STATE_FILE)
         index = await catalog.backup(str(path))
         return index, await path.read_bytes()

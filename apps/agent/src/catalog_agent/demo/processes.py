@@ -19,6 +19,8 @@ from pathlib import Path
 import trio
 from attrs import define, field
 
+from quorumkit import temporary_root
+
 LOOK_SECONDS = 0.05
 """The interval for checking whether a child has exited."""
 LAST_WORDS_CHARS = 300
@@ -96,7 +98,9 @@ class Supervisor:
 
         """
         if keep is None:
-            return cls(Path(tempfile.mkdtemp(prefix="catalog-demo-")), keep=False)
+            return cls(
+                Path(tempfile.mkdtemp(prefix="catalog-demo-", dir=temporary_root())), keep=False
+            )
         keep.mkdir(parents=True, exist_ok=True)
         if any(keep.iterdir()):
             raise ValueError(f"the directory {keep} is not empty: name another")
