@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
 import re
+import subprocess
+import sys
+import time
+from contextlib import suppress
 from pathlib import Path
 
+import httpx
 import pytest
 from prometheus_client import CollectorRegistry
 
@@ -13,11 +19,15 @@ from quorum.batteries import Counter, Schedules
 from quorum.metrics import exported, exported_jobs
 from quorum.settings import load_settings
 from quorum.testing import open_cluster
+from quorumkit import free_ports
 from quorumkit._tls.certificates import EXPIRY_METRIC
+from quorumkit._tls.secret import new_secret
 from rumor import open_agent
 from rumor.metrics import families
+from tests.docs.test_readme import example
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+CONTAINERFILE = (DEPLOY / "notes/Containerfile").read_text()
 
 
 @pytest.mark.parametrize("name", ["grafana.json", "alerts.yml"])
@@ -53,7 +63,7 @@ def test_the_dashboard_is_what_grafana_imports():
 
 
 def test_the_settings_are_for_all_servers(monkeypatch):
-    """The unit and the container say the rest by the same variables."""
+    """The unit sets the rest through variables."""
     for name in ("n1", "n2", "n3"):
         monkeypatch.setenv("QUORUM_NAME", name)
         monkeypatch.setenv("QUORUM_DIRECTORY", f"/var/lib/kv/{name}")
@@ -61,10 +71,60 @@ def test_the_settings_are_for_all_servers(monkeypatch):
         assert settings.members[name] == settings.listen
 
 
-def test_the_container_copies_what_is_there_and_starts_what_the_unit_starts():
-    """No container is built here; this is what can be said without one."""
-    container = (DEPLOY / "Containerfile").read_text()
-    for names in re.findall(r"^COPY (?!--from)(.*) \S+$", container, re.MULTILINE):
+def test_the_image_copies_files_that_exist():
+    """No image is built here."""
+    for names in re.findall(r"(?m)^COPY (?!--from)(.*) \S+$", CONTAINERFILE):
         assert all((DEPLOY.parent / name).exists() for name in names.split())
-    command = " ".join(json.loads(re.findall(r"^ENTRYPOINT (.*)$", container, re.MULTILINE)[0]))
-    assert f"ExecStart={command}\n" in (DEPLOY / "kv@.service").read_text()
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="the image is for Linux")
+def test_the_command_of_the_image_passes_the_probes_without_a_temporary_directory(tmp_path):
+    """It has a secret, stores a note, and stops cleanly at SIGTERM."""
+    ports = dict(zip(("8000", "8301"), free_ports(2), strict=True))
+    (line,) = re.findall(r"(?m)^CMD (.*)$", CONTAINERFILE)
+    line = re.sub(r"0\.0\.0\.0:(\d+)", lambda found: f"127.0.0.1:{ports[found[1]]}", line)
+    probes = re.findall(r"path: (\S+), port: (\d+)", (DEPLOY / "notes/kubernetes.yaml").read_text())
+    (tmp_path / "sitecustomize.py").write_text(
+        "import tempfile; tempfile._candidate_tempdir_list = list"
+    )
+    variables = os.environ | {
+        "PATH": str(Path(sys.executable).parent),
+        "PYTHONPATH": str(tmp_path),
+        "QUORUM_DIRECTORY": str(tmp_path / "data"),
+        "QUORUM_SECRET": new_secret(),
+    }
+    with (
+        httpx.Client(trust_env=False, timeout=60) as web,
+        subprocess.Popen(json.loads(line), cwd=DEPLOY / "notes", env=variables) as container,
+    ):
+        try:
+            note = f"http://127.0.0.1:{ports['8000']}/notes/color"
+            while container.poll() is None:
+                with suppress(httpx.ConnectError):
+                    assert 404 == web.get(note).status_code
+                    break
+                time.sleep(0.1)
+            web.put(note, content="green")
+            assert "green" == web.get(note).text
+            urls = [f"http://127.0.0.1:{ports[port]}{path}" for path, port in probes]
+            assert [200] * 3 == [web.get(url).status_code for url in urls]
+        finally:
+            web.close()
+            container.terminate()
+
+    assert 0 == container.returncode
+
+
+@pytest.mark.long
+def test_the_handler_of_the_guide_stops_a_server_cleanly(tmp_path):
+    """SIGTERM exits the `serve` block."""
+    program = example("sigterm", (DEPLOY.parent / "docs/raft/containers.md").read_text())
+    variables = os.environ | {"QUORUM_DIRECTORY": str(tmp_path)}
+    with subprocess.Popen(
+        [sys.executable, "-c", program], cwd=DEPLOY / "notes", env=variables, stdout=subprocess.PIPE
+    ) as process:
+        line = process.stdout.readline()
+        process.terminate()
+
+    assert (b"serving\n", 0) == (line, process.returncode)
