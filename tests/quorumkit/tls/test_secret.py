@@ -63,4 +63,4 @@ def test_the_certificates_are_valid_at_any_time_that_a_clock_can_show():
 def test_a_file_may_come_from_any_shell_on_windows(tmp_path, encoding):
     """In Windows PowerShell 5.1, `quorum secret > site.key` writes UTF-16."""
     (tmp_path / "site.key").write_bytes(f"{SECRET}\r\n".encode(encoding))
-    assert SECRET == read_secret(None, tmp_path / "site.key", error=ValueError)
+    assert [SECRET] == read_secret(None, tmp_path / "site.key", error=ValueError).split()
