@@ -220,7 +220,8 @@ def five_pods_and_back(cluster: Cluster) -> None:
 
 def memory_limit(cluster: Cluster) -> None:
     """Set a limit that leaves no room for a fork. Each server must say so, and none may die."""
-    cluster.fill(LARGE_STATE_KEYS)
+    while len(cluster.acknowledged) < LARGE_STATE_KEYS:
+        assert cluster.fill(500), "no write was acknowledged"
     limit = f"memory={max(tight_limit_kib(cluster, pod) for pod in cluster.pods)}Ki"
     cluster.kubectl("set", "resources", cluster.statefulset, "--limits", limit, "--requests", limit)
     cluster.wait_ready(3)
