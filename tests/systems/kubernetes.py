@@ -179,6 +179,7 @@ def client_pod(image: str) -> dict[str, Any]:
     }
     command = ["sleep", "infinity"]
     container = {"name": "client", "image": image, "command": command, "securityContext": security}
+    container["resources"] = {"requests": {"cpu": "100m"}}
     spec = {"containers": [container], "terminationGracePeriodSeconds": 1}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"}, "spec": spec}
 

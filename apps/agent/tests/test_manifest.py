@@ -47,9 +47,9 @@ async def test_three_pods_tolerate_a_failure_after_there_were_five(autojump_cloc
     rules = settings_of_a_pod().config.autopilot
     async with open_cluster(clients=0, configure=lambda it: evolve(it, autopilot=rules)) as cluster:
         first = cluster.nodes["s1"]
-        for change, voters in 2 * [(cluster.start, 5), (cluster.crash, 3)]:
-            await change("s4")
-            await change("s5")
+        for voters in (5, 3, 5, 3):
+            for name in ("s4", "s5"):
+                await (cluster.start(name) if voters == 5 else cluster.crash(name))
             await trio.sleep(20)
             assert voters == len(await voters_of(first))
 
