@@ -40,7 +40,9 @@ async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
     )
     agents.known = agents.present
     agents.servers = {"a": founder.address} if alive else {}
-    server: Any = SimpleNamespace(statistics=lambda: SimpleNamespace(silent=silent))
+    server: Any = SimpleNamespace(
+        statistics=lambda: SimpleNamespace(silent=silent, searching=False)
+    )
     with trio.move_on_after(1.5 * CALL_SECONDS):
         await call_founders(gossip, agents, DataDirectory(None, BootstrapState("b", "c")), server)
 
