@@ -307,6 +307,27 @@ async def test_a_kept_key_returns_after_a_restore_and_does_not_hide_it(tmp_path)
             nursery.cancel_scope.cancel()
 
 
+async def test_a_call_made_together_with_those_of_kept_keys_learns_of_a_restore(tmp_path):
+    """If they shared a request, its first call would decide for all of them."""
+    (port,), file = free_ports(1), tmp_path / "backup"
+
+    async def keep(key):
+        async with keep_alive(client, key, ""):
+            pass
+
+    async def read():
+        with pytest.raises(quorum.ClusterRecovered):
+            await client.read(Leases.items)
+
+    async with quorum.connect([f"127.0.0.1:{port}"]) as client:
+        async with serve(MemoryStorage(members=ALONE), port, Leases):
+            await client.backup(file)
+        async with serve(await restored(file), port, Leases), trio.open_nursery() as nursery:
+            nursery.start_soon(keep, "a")
+            nursery.start_soon(read)  # never the first, even if trio reverses the order
+            nursery.start_soon(keep, "b")
+
+
 async def test_an_abandoned_call_does_not_hide_a_restore_from_its_client(tmp_path):
     """It goes on in the background, and is the first to reach the new cluster."""
     (port,), file = free_ports(1), tmp_path / "backup"
