@@ -427,6 +427,18 @@ async def test_a_lock_can_be_tried(catalog, autojump_clock):
         assert [catalog.holder("k")] == [session.id for session in catalog.living()]
 
 
+async def test_an_attempt_does_not_wait_out_an_outage(catalog, autojump_clock):
+    """Its session survives, and can try again."""
+    async with catalog.session("s") as session:
+        catalog.down = True
+        with pytest.raises(NoLeader):
+            async with session.lock("k", wait=False):
+                pytest.fail("nobody has granted the lock")
+        catalog.down = False
+        async with session.lock("k", wait=False):
+            assert session.id == catalog.holder("k")
+
+
 async def test_a_block_learns_at_its_exit_that_its_lock_was_broken(catalog, autojump_clock):
     """It exits before its watch can tell it. The lock delay then refuses an attempt."""
     with pytest.raises(SessionLost, match="taken away"):
