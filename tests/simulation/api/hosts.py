@@ -13,6 +13,7 @@ import trio
 
 from quorum import Config, QuorumError, Replica
 from quorum._core.effects import Persist
+from quorum.errors import WrongCluster
 from quorum.health import check
 from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica
 from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
@@ -86,6 +87,8 @@ class Host:
         """True if the next command that allocates memory fails."""
         self.may_refuse = self.has_refused = False
         """Whether the server may stop, and has stopped, because the old code must run once."""
+        self.is_superseded = False
+        """True while the server runs with the data of a cluster that has been recovered since."""
         self.failures: list[str] = []
         """The errors with which the server has stopped because of a fault."""
         self._disk_fault: tuple[int, OSError] | None = None
@@ -196,6 +199,7 @@ class Host:
             with trio.CancelScope() as self._process:
                 await self._serve()
         except QuorumError as error:
+            self._may_fail |= self.is_superseded and isinstance(error, WrongCluster)
             if self.may_refuse and "The old code must run once" in str(error):
                 self.has_refused = True
             # A killed process is only cancelled here, so it may still raise. A real one cannot.

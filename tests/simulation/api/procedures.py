@@ -283,7 +283,7 @@ async def return_with_old_disks(world: World, first: Host, others: list[Host]) -
     links = [link for host in others for link in world.links_of(host.name, CLIENTS)]
     world.network.cut(links)
     for host in others:
-        host.work = None
+        host.work, host.is_superseded = None, True
         host.start()
     if world.random.random() < 0.5 and await has_data(world, others[0]):  # it was not wiped
         name = others[0].name
@@ -295,6 +295,7 @@ async def return_with_old_disks(world: World, first: Host, others: list[Host]) -
         has_joined = members and set(members.everyone) != set(NAMES[:3])
         require(not has_joined, "Old servers cannot join", f"{host.name} has the members {members}")
         await host.stop()
+        host.is_superseded = False
     world.network.heal(links)
 
 
