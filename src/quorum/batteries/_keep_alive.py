@@ -61,7 +61,9 @@ def keep_alive(leases: Any, key: str, value: Any, *, ttl: float = LEASE) -> Any:
     again, with a new version. With `quorum.blocking`, use a plain `with`.
 
     This is not a lock. A later `put` or block takes the key over, and this block leaves the key
-    alone until it is absent again. Give each process its own key.
+    alone until it is absent again. Give each process its own key. To change the value, enter a new
+    block and then exit the old one: nothing renews a plain `put`, and once that has expired, this
+    block writes its own value again.
 
     Args:
         leases: a replica or a client of `Leases`, for trio, asyncio or threads.
@@ -72,7 +74,8 @@ def keep_alive(leases: Any, key: str, value: Any, *, ttl: float = LEASE) -> Any:
 
     Raises:
         ValueError: `ttl` is not positive and finite.
-        Stopped: the local server has stopped. The block was cancelled, unless it runs in a thread.
+        Stopped, Denied: the local server has stopped, or the token was revoked, so renewals have
+            ended. The block was cancelled; a thread gets the error only when its block exits.
 
     """
     check_ttl(ttl)
