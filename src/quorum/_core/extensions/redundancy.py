@@ -49,7 +49,7 @@ def _why_not_promoted(state: State, name: NodeId, peer: Progress) -> str:
     """Return why a learner's release has kept it from voting since the last review, or ""."""
     is_overdue = name in state.log.members.learners and peer.release_index <= peer.expected
     if is_overdue and peer.version and (why := versions.why_outdated(state, name)):
-        return f"{why}, so it gets no vote. See its log, and upgrade or remove it"
+        return f"{why}, so it gets no vote. If it has stopped, upgrade or remove it"
     return ""
 
 
