@@ -144,7 +144,7 @@ def mutable_row_in_a_base(patch):
 @broken(Named(RESULTS + "test_a_result_belongs_to_its_caller[as_list]"))
 def base_shared_with_the_caller(patch):
     """A client hands out the rows to which it applies the next patch."""
-    patch.setattr("quorum._objects.rows.unshared", lambda value: value)
+    patch.setattr("quorum._objects.rows.all_unshared", lambda rows: rows)
 
 
 @broken(Named(RESULTS + "test_a_watch_depends_on_all_rows_in_its_result[nested]"))

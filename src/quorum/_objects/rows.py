@@ -23,7 +23,13 @@ from attrs import define
 from quorum._objects.large_results import INLINE_VALUES_MAX
 from quorum._objects.row_places import RowPlace
 from quorum._values.changes import has_changed
-from quorum._values.mutability import estimated_bytes, is_immutable, mutable_parts, unshared
+from quorum._values.mutability import (
+    all_unshared,
+    estimated_bytes,
+    is_immutable,
+    mutable_parts,
+    unshared,
+)
 from quorum._values.object_graph import field_names, has_more_values
 from quorumkit._caching import cached_property
 from quorumkit._differences import NEW, Span, apply_spans, new_items, spans_between
@@ -58,7 +64,7 @@ class Rows(_SplitResult):
     digest: bytes = b""
     """The digest of the whole answer, if it was ever encoded."""
     answer_bytes: int = 0
-    """The length of the last whole answer, plus all patches that have led from it to this one."""
+    """The length of the last whole answer, plus the most that it may have grown since."""
 
     @classmethod
     def of(cls, place: RowPlace, result: Any) -> Rows | None:
@@ -231,9 +237,9 @@ class ReceivedRows(_SplitResult):
     def result(self) -> Any:
         """Return a result that belongs to its caller."""
         collections = (
-            rows if self.are_immutable else map(unshared, rows) for rows in self.collections
+            self.collections if self.are_immutable else map(all_unshared, self.collections)
         )
-        return self.place.with_rows(unshared(self.frame), collections)
+        return self.place.with_rows(unshared(self.frame), iter(collections))
 
     def patched(self, spans: Spans, changes: ReceivedRows) -> ReceivedRows:
         """Return the later result; the reverse of `Rows.changes_since`."""

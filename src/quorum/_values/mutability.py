@@ -7,13 +7,14 @@ proves nothing: a subclass may add a list, and the list in a table's row is read
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator
 from copy import copy, deepcopy
 from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
-from itertools import chain
-from operator import attrgetter
+from itertools import chain, islice, repeat
+from operator import attrgetter, is_
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -39,6 +40,9 @@ only saves copies and bytes: no command's result depends on it.
 
 VALUE_BYTES: Final = 8
 """The estimated size of any value, in addition to the length of a string."""
+
+COLUMN_VALUES_MIN: Final = 8
+"""Fewer values are faster to copy one by one than as columns."""
 
 
 def is_immutable(value: Any) -> bool:
@@ -124,16 +128,15 @@ def unshared(value: Any) -> Any:
     if kind in IMMUTABLE_TYPES:
         return value
     if kind in (list, set):
-        is_flat = IMMUTABLE_TYPES.issuperset(map(type, value))
-        return kind(value if is_flat else map(unshared, value))
+        return kind(all_unshared(value))
     if kind is dict:
-        return {key: unshared(item) for key, item in value.items()}
-    if (names := field_names(kind)) and not _has_hidden_state(value):
+        return dict(zip(value, all_unshared(value.values()), strict=True))
+    if (names := field_names(kind)) and not _have_hidden_state(kind, [value]):
         return _unshared_record(value, names)
     if is_immutable(value):
         return value
     if kind is tuple:
-        return tuple(map(unshared, value))
+        return tuple(all_unshared(value))
     if custom := CUSTOM_TYPES.get(kind):
         return custom.structure(unshared(custom.unstructure(value)))
     return kind(unshared(dict(value))) if kind is MappingProxyType else deepcopy(value)
@@ -151,15 +154,84 @@ def _unshared_record(original: Any, names: tuple[str, ...]) -> Any:
     return record
 
 
-def _has_hidden_state(record: Any) -> bool:
-    if record_copier(kind := type(record)) is not copy:
+def all_unshared(values: Collection[Any]) -> Collection[Any]:
+    """Apply `unshared` to each value. Return the same collection if nothing needs a copy.
+
+    Values of one class are copied column by column, which is several times faster.
+    """
+    kinds = set(map(type, values))
+    if kinds <= IMMUTABLE_TYPES:
+        return values
+    if len(kinds) == 1 and len(values) >= COLUMN_VALUES_MIN:
+        (kind,) = kinds
+        if kind in (list, set, dict):
+            return _unshared_containers(kind, values)
+        if kind is tuple and len(set(map(len, values))) == 1:
+            old = list(zip(*values, strict=True))
+            new = list(map(all_unshared, old))
+            return values if all(map(is_, old, new)) else list(zip(*new, strict=True))
+        if field_names(kind) and not _have_hidden_state(kind, list(values)):
+            return _unshared_records(kind, values)
+    copies = list(map(unshared, values))
+    return values if all(map(is_, values, copies)) else copies
+
+
+def _unshared_containers(kind: Any, containers: Collection[Any]) -> list[Any]:
+    old = list(chain.from_iterable(map(dict.values, containers) if kind is dict else containers))
+    if (new := all_unshared(old)) is old:
+        return list(map(kind.copy, containers))
+    items = map(islice, repeat(iter(new)), map(len, containers))
+    return list(map(kind, map(zip, containers, items) if kind is dict else items))
+
+
+def _unshared_records(kind: Any, records: Collection[Any]) -> Collection[Any]:
+    names = field_names(kind) or ()
+    old = {name: list(map(getattr, records, repeat(name), repeat(None))) for name in names}
+    new = {name: column for name in names if (column := all_unshared(old[name])) is not old[name]}
+    if not (new or is_mutable_class(kind)):
+        return records
+    if _is_plain_record(kind):
+        copies, new = list(map(object.__new__, repeat(kind, len(records)))), old | new
+    else:
+        copies = list(map(record_copier(kind), records))
+    for name, column in new.items():
+        deque(map(object.__setattr__, copies, repeat(name), column), maxlen=0)  # a loop in C
+    return copies
+
+
+def _have_hidden_state(kind: Any, records: list[Any]) -> bool:
+    if _is_plain_record(kind):
         return False
-    return isinstance(record, TableBase) or not are_only_parts(kind, [record])
+    return issubclass(kind, TableBase) or not are_only_parts(kind, records)
+
+
+@per_type
+def _is_plain_record(kind: Any) -> bool:
+    """Return whether setting its fields is all that it takes to make an instance of a class."""
+    return not is_model(kind) and only_stores_fields(kind) and not _caches_hash(kind)
+
+
+def _caches_hash(kind: Any) -> bool:
+    if "__attrs_attrs__" not in vars(kind):
+        return False
+    options = attrs.inspect(kind)
+    return options.hashability is options.Hashability.HASHABLE_CACHED
 
 
 @per_type
 def record_copier(kind: Any) -> Callable[[Any], Any]:
-    """Return `copy`, or a faster function for a class that has nothing but its fields."""
+    """Return a function that makes a shallow copy of a record in a result."""
+    if _caches_hash(kind) and only_stores_fields(kind):
+        return attrs.evolve  # only the constructor prepares an empty cache
+    return field_copier(kind)
+
+
+@per_type
+def field_copier(kind: Any) -> Callable[[Any], Any]:
+    """Return `copy`, or a faster function for a class that has nothing but its fields.
+
+    Tables store these copies, so a change here would change how logs replay.
+    """
     if is_model(kind) or not only_stores_fields(kind):
         return copy
     names = field_names(kind) or ()
