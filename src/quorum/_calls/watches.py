@@ -86,6 +86,8 @@ class _Caller:
     index_min: Index
     run_min: int = 0
     """The first run that began after this call. An earlier one may be older than `seen`."""
+    differing_run: int = -1
+    """The last run whose result `compare_in_thread` has found to differ from `seen`."""
     woken: trio.Event = field(factory=trio.Event)
     update: Update | None = None
 
@@ -116,7 +118,7 @@ class _SharedWatch:
     async def compare_in_thread(self, update: Update) -> Update:
         """Compare a large copy with the earlier ones, and return the update to `publish`.
 
-        Each earlier fingerprint is replaced with the update's own or with `_UNKNOWN`, so that
+        Each earlier fingerprint is replaced with the update's own or marked as different, so that
         comparing it again in the event loop takes no time.
         """
         last = self.last
@@ -128,8 +130,8 @@ class _SharedWatch:
                 is_equal[id(seen)] = await trio.to_thread.run_sync(eq, seen, update.fingerprint)
             if is_equal[id(seen)]:
                 caller.seen = update.fingerprint
-            elif update.applied >= caller.index_min:
-                caller.seen = _UNKNOWN
+            else:
+                caller.differing_run = self.runs
         self.last = _NO_RESULT
         return update
 
@@ -139,7 +141,9 @@ class _SharedWatch:
             self.new_callers = dict(self.callers)
         is_equal: dict[int, bool] = {}  # most callers have the same object, so compare it once
         for caller in list(self.new_callers):
-            if id(caller.seen) not in is_equal:
+            if caller.differing_run == self.runs:
+                is_equal[id(caller.seen)] = False
+            elif id(caller.seen) not in is_equal:
                 is_equal[id(caller.seen)] = caller.seen == update.fingerprint
             if is_equal[id(caller.seen)]:
                 del self.new_callers[caller]

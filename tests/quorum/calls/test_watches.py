@@ -254,3 +254,14 @@ async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
         monkeypatch.setattr(replica.server, "read_barrier", fail)
         await until(lambda: not watch.connected)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_large_result_is_not_repeated_after_a_change_that_its_caller_has_missed():
+    """The caller arrives during a run, whose result it must not get. The next run undoes that."""
+    watch = watches._SharedWatch(Query((), Shop.all_flags, (), {}))
+    caller = watches._Caller("old", index_min=1, run_min=2)
+    watch.callers[caller] = watch.new_callers[caller] = None
+    for result in ("missed", "old", "new"):
+        watch.runs += 1
+        watch.publish(await watch.compare_in_thread(watches.Update(watch.runs, result, result)))
+        assert (result == "new") == caller.woken.is_set()
