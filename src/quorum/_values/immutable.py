@@ -36,7 +36,8 @@ class Immutable:
 
     Callers share such a result instead of receiving copies. As long as a query's result consists of
     the same objects, a server encodes it only once and a client decodes it only once. A record
-    with a plain list, dict or set in a field is copied like any other result.
+    with a plain list, dict or set in a field is copied like any other result. That check is
+    only partial, so make sure that nothing in the record's tuples can change in place.
     """
 
     __slots__ = ()
@@ -55,15 +56,18 @@ def is_shareable(result: object) -> bool:
     """Return whether a result is `Immutable`, and nothing in it contradicts that.
 
     A full check would cost each read the time that the class is meant to save. So we take the
-    class's word for the items of its tuples, unless it is generic and cannot know them.
+    class's word for all but the first item of a tuple, unless it is generic and cannot know them.
     """
     if not isinstance(result, Immutable) or is_mutable_class(type(result)):
         return False
     is_generic = bool(getattr(type(result), "__parameters__", ()))
     for part in parts_getter(type(result))(result):
-        if type(part) in IMMUTABLE_TYPES or (type(part) is tuple and not is_generic):
+        if type(part) in IMMUTABLE_TYPES:
             continue
-        if not (is_shareable(part) if isinstance(part, Immutable) else _is_constant(part)):
+        if type(part) is tuple and not is_generic:
+            if part and not (isinstance(part[0], Immutable) or is_immutable(part[0])):
+                return False
+        elif not (is_shareable(part) if isinstance(part, Immutable) else _is_constant(part)):
             return False
     return True
 
