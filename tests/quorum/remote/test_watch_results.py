@@ -445,3 +445,56 @@ async def test_a_result_is_refused_when_it_outgrows_a_message(autojump_clock, mo
         with pytest.raises(ValueError, match="more than 2000000 bytes"):
             await upload(4, 450_000)
         await upload(4, 1)
+
+
+async def test_deltas_depend_on_the_encoded_size(autojump_clock, monkeypatch, answers):  # noqa: F811
+    """The result fits a message, although the estimate of its memory is larger."""
+    monkeypatch.setattr(queries, "PATCHED_BYTES_MAX", 8000)
+    async with served(Desk) as (replica, client):
+        await replica.do(Desk.tag, list(range(ROWS)), "new")
+        await anext(watch := client.watch(Desk.as_list))
+        await replica.do(Desk.tag, [7], "urgent")
+        await anext(watch)
+        assert answers[-1] < answers[0] / 10
+
+
+@attrs.frozen(cache_hash=True)
+class Route:
+    stops: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Timetable(Immutable):
+    lines: tuple[list[str], ...]
+
+
+@dataclass
+class Bus:
+    stops: list[str] = field(default_factory=list)
+
+    @command
+    def extend(self, stop: str) -> None:
+        self.stops.append(stop)
+
+    def route(self) -> Route:
+        return Route(tuple(self.stops))
+
+    def timetable(self) -> Timetable:
+        return Timetable((self.stops,))
+
+
+async def test_a_result_may_cache_its_hash(autojump_clock):
+    """A client puts each result together from its rows."""
+    async with served(Bus) as (replica, client):
+        watch = client.watch(Bus.route)
+        for stop in "ab":
+            await replica.do(Bus.extend, stop)
+            assert {await replica.read(Bus.route)} == {await anext(watch)}
+
+
+async def test_a_tuple_of_mutable_rows_is_not_shared(autojump_clock):
+    """Its class claims to be `Immutable`, but the caller would get a part of the state."""
+    async with served(Bus) as (replica, _):
+        (await anext(watch := replica.watch(Bus.timetable))).lines[0].append("mine")
+        await replica.do(Bus.extend, "a")
+        assert (["a"],) == (await anext(watch)).lines
