@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import replace
@@ -21,6 +22,9 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
+from quorum._calls import watches
+from quorum._calls.queries import QueryRunner
+from quorum._trio import offloader
 from tests.simulation.watches.application import DESIGNS, GROUP, LEAVES, Design, Stamped
 from tests.simulation.watches.world import SERVERS, World, open_world
 
@@ -112,11 +116,32 @@ def test_a_watch_equals_a_fresh_read():
     run_state_machine_as_test(machine, settings=limits(examples=25, steps=8))
 
 
+@pytest.fixture
+def child_answers(monkeypatch):
+    """The size of each answer that a child process has encoded."""
+    if sys.platform != "linux":
+        pytest.skip("only Linux encodes results in a forked process")
+    sizes, collect = [], QueryRunner._collect
+
+    async def note(runner, data):
+        answer = await collect(runner, data)
+        if answer is not None and not isinstance(data, bytes):
+            sizes.append(len(answer))
+        return answer
+
+    monkeypatch.setattr(QueryRunner, "_collect", note)
+    monkeypatch.setattr(offloader, "can_fork", lambda: True)  # despite the threads of other tests
+    return sizes
+
+
 @pytest.mark.long
-def test_a_watch_equals_a_fresh_read_that_is_encoded_in_a_child_process():
+def test_a_watch_equals_a_fresh_read_that_is_encoded_in_a_child_process(monkeypatch, child_answers):
     """That happens only in real time."""
+    # A watch rests for a multiple of its last run, so a busy machine would add 10 s to each step.
+    monkeypatch.setattr(watches, "REST_SECONDS_MAX", 0.05)
     large = st.sampled_from(["mapping", "dict", "pairs"])
     cheap = st.sampled_from([one for one in LEAVES if one.annotation in (int, str, Stamped)])
     designs = st.builds(replace, DESIGNS, row=cheap, source=st.just("table"), shape=large)
     machine = lambda: Watches(designs, [LARGE], None)
     run_state_machine_as_test(machine, settings=limits(examples=2, steps=3))
+    assert child_answers
