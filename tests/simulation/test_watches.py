@@ -6,6 +6,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import replace
+from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
@@ -48,7 +49,7 @@ class Watches(RuleBasedStateMachine):
     def start(self, data, mutates):
         design, size = data.draw(self._designs), data.draw(st.sampled_from(self._sizes))
         self._running = self._thread.submit(
-            trio.run, self._serve, design, mutates, clock=self._clock
+            partial(trio.run, partial(self._serve, design, mutates), clock=self._clock)
         )
         self._run(World.do, "write", dict.fromkeys(range(size), 1))
         self._run(World.check)
@@ -112,7 +113,9 @@ def limits(examples: int, steps: int) -> settings:
 @pytest.mark.long
 def test_a_watch_equals_a_fresh_read():
     """Virtual time allows many types and faults. Reads of 150 rows travel as deltas too."""
-    machine = lambda: Watches(DESIGNS, [8, 1, 150], trio.testing.MockClock(autojump_threshold=0))
+    machine: Any = lambda: Watches(
+        DESIGNS, [8, 1, 150], trio.testing.MockClock(autojump_threshold=0)
+    )
     run_state_machine_as_test(machine, settings=limits(examples=25, steps=8))
 
 
@@ -142,6 +145,6 @@ def test_a_watch_equals_a_fresh_read_that_is_encoded_in_a_child_process(monkeypa
     large = st.sampled_from(["mapping", "dict", "pairs"])
     cheap = st.sampled_from([one for one in LEAVES if one.annotation in (int, str, Stamped)])
     designs = st.builds(replace, DESIGNS, row=cheap, source=st.just("table"), shape=large)
-    machine = lambda: Watches(designs, [LARGE], None)
+    machine: Any = lambda: Watches(designs, [LARGE], None)
     run_state_machine_as_test(machine, settings=limits(examples=2, steps=3))
     assert child_answers
