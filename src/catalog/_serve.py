@@ -56,6 +56,7 @@ from quorumkit._net.addresses import WILDCARDS, format_address, parse_address
 from quorumkit._settings import from_table
 from quorumkit._system import switch_threads_often
 from quorumkit._tasks.nursery import background_tasks
+from quorumkit._text_files import read_text_file
 from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
 from rumor import RumorError
 
@@ -159,7 +160,7 @@ def _load_config(options: Namespace) -> AgentConfig:
 
 def _read_file(path: Path | None) -> dict[str, Any]:
     try:
-        return {} if path is None else tomllib.loads(path.read_text(encoding="utf-8"))
+        return {} if path is None else tomllib.loads(read_text_file(path))
     except (OSError, ValueError) as error:
         raise ConfigError(f"{path} cannot be read as TOML: {error}") from error
 

@@ -47,5 +47,6 @@ from quorumkit._system import temporary_root as temporary_root
 from quorumkit._tasks.backoff import pauses as pauses
 from quorumkit._tasks.nursery import background_tasks as background_tasks
 from quorumkit._tasks.outage import Outage as Outage
+from quorumkit._text_files import read_text_file as read_text_file
 from quorumkit._tls.certificates import CertificateExpiry as CertificateExpiry
 from quorumkit._tls.certificates import Certificates as Certificates

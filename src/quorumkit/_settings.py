@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from attrs import NOTHING, fields
 
+from quorumkit._text_files import read_text_file
+
 _SERVICE_LINK: Final = re.compile(r"_(PORT|SERVICE_HOST)(_|$)")
 """Kubernetes sets such variables for each service, whose name may begin like our prefix."""
 
@@ -50,7 +52,7 @@ def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) 
 
 def _read_file(path: Path, error: type[Exception]) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8"))
+        return tomllib.loads(read_text_file(path))
     except OSError as cause:
         raise error(f"{path} cannot be read: {cause.strerror}") from cause
     except ValueError as cause:  # includes TOMLDecodeError and UnicodeDecodeError

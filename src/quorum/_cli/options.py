@@ -14,6 +14,7 @@ from quorum._variables import PREFIX, TABLES
 from quorum.errors import ConfigError
 from quorum.net._tls import BaseTls, Tls, choose_tls
 from quorumkit._settings import from_table, read
+from quorumkit._text_files import read_text_file
 
 
 def add_servers(parser: ArgumentParser) -> None:
@@ -52,7 +53,7 @@ def add_token_file(parser: ArgumentParser, default: str | None = None) -> None:
 
 def _read_token(file: str) -> str:
     try:
-        return Path(file).read_text(encoding="utf-8").strip()
+        return read_text_file(file).strip()
     except OSError as error:
         raise ConfigError(f"the token cannot be read, {error}: correct --token-file") from None
 

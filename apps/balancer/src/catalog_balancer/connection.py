@@ -27,6 +27,7 @@ from quorumkit import (
     first_error,
     parse_address,
     pauses,
+    read_text_file,
     require_real_threads,
 )
 
@@ -133,7 +134,7 @@ class AgentAccess:
         return self.token
 
     def _read_token(self) -> str:
-        return Path(self._token_file).read_text(encoding="utf-8").strip()
+        return read_text_file(self._token_file).strip()
 
 
 async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str], None]) -> None:

@@ -20,6 +20,7 @@ from catalog.parts import Check, ServiceAddress, Weights
 from catalog_agent.addresses import UNIX
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.http.settings import HttpSettings
+from quorumkit import read_text_file
 
 JOIN_SECONDS: Final = 30.0
 """Time for which `catalog agent` tries to join, unless a flag or its file sets another one."""
@@ -145,7 +146,7 @@ def load_settings(path: Path) -> Settings:
 
     """
     try:
-        return parse_settings(path.read_text(encoding="utf-8"))
+        return parse_settings(read_text_file(path))
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
     except ValueError as error:  # includes ConfigError, TOMLDecodeError and UnicodeDecodeError
@@ -160,7 +161,7 @@ def load_services(path: Path) -> tuple[Service, ...]:
 
     """
     try:
-        table = tomllib.loads(path.read_text(encoding="utf-8"))
+        table = tomllib.loads(read_text_file(path))
         services = tuple(_service(one) for one in _tables(table.pop("service", []), "service"))
         if table or not services:
             raise ConfigError("write one [[service]] or more, and nothing else")

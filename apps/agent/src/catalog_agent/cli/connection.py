@@ -24,7 +24,7 @@ from catalog_agent.addresses import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
-from quorumkit import address_list, first_error
+from quorumkit import address_list, first_error, read_text_file
 
 AGENT_VARIABLE: Final = "CATALOG_AGENT"
 CONFIG_VARIABLE: Final = "CATALOG_CONFIG"
@@ -139,7 +139,7 @@ class Local:
         """Return the access token. It is never an argument, which other users could see."""
         if self.token_file is None:
             return os.environ.get(TOKEN_VARIABLE, "")
-        return self.token_file.read_text(encoding="utf-8").strip()
+        return read_text_file(self.token_file).strip()
 
     def trust(self) -> catalog.Trust | None:
         """Return the TLS files, if there are any."""
@@ -201,7 +201,7 @@ def _installed() -> dict[str, Any]:
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8"))
+        return tomllib.loads(read_text_file(path))
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else sentence(error)
         raise Failure(
