@@ -58,7 +58,12 @@ def words_on_path(heading: str) -> int:
 
 
 @pytest.mark.parametrize(
-    ("heading", "words_max"), [("If you embed Raft", 12_000), ("If you build a registry", 6_000)]
+    ("heading", "words_max"),
+    [
+        ("If you embed Raft", 12_000),
+        ("If you build a registry", 6_000),
+        ("If you deploy in containers", 2_000),
+    ],
 )
 def test_a_reading_path_is_short(heading, words_max):
     """What few users need belongs into `docs/reference/`."""
