@@ -43,8 +43,9 @@ async def test_a_rolling_restart_of_20_agents_loses_no_lock(agents, eventually):
         neighbour = batch[0].removesuffix("-durable")
         embedded = await agents.start(neighbour, **settings)
         await embedded.register(Service("web"))
-        while embedded.node.gossip.statistics().streams_served < 3:  # noqa: ASYNC110 - its monitors
-            await trio.sleep(0.02)
+        with trio.move_on_after(3):  # wait for its monitors
+            while embedded.node.gossip.statistics().streams_served < 3:  # noqa: ASYNC110
+                await trio.sleep(0.02)
         for name in (*batch, neighbour):
             await agents.crash(name)
         await eventually(is_reported)
