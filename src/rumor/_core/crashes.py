@@ -36,6 +36,7 @@ from attrs import evolve
 from rumor._core.broadcasts import Priority
 from rumor._core.effects import SendRequest
 from rumor._core.messages import (
+    CRASHED,
     RUN_ID_BITS,
     Address,
     Dead,
@@ -50,10 +51,6 @@ from rumor._core.messages import (
 )
 from rumor._core.state import Due, State
 from rumor._core.updates import on_update, replace_record
-
-CRASHED: Name = "(crashed)"
-"""The accuser of a member that seems to have crashed. Release 0.7 takes it for a member's name, and
-treats the accusation like any other."""
 
 RENEW_PERIODS = 60
 """Protocol periods after which the stream is replaced, before a NAT forgets it."""

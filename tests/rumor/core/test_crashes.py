@@ -7,9 +7,8 @@ from random import Random
 import pytest
 
 from rumor import Config
-from rumor._core.crashes import CRASHED
 from rumor._core.events import Received
-from rumor._core.messages import Dead, Gossip, Health, Suspect
+from rumor._core.messages import CRASHED, Dead, Gossip, Health, Suspect
 from tests.simulation.gossip.host import Mode
 from tests.simulation.gossip.scenarios.failures import measure_crash
 from tests.simulation.gossip.scenarios.partition import is_whole
@@ -63,6 +62,19 @@ def test_a_member_that_opts_out_is_spared_when_its_neighbours_crash_too():
     assert [reporters(world, name) for name in "bcd"] == ["aef", "", "aef"]
     world.run(30)
     assert reporters(world, "c") == "aef"
+
+
+def test_the_verdict_on_its_neighbour_does_not_shorten_the_suspicion_of_a_member():
+    """Without crash detection, three survivors of five wait nine seconds."""
+    for seed in range(5):
+        world = settled("abde", seed)
+        world.config = Config(crash_detection=False)
+        world.start("c", seeds="a")
+        world.run(3)
+        for name in "bc":
+            world.crash(name)
+        world.run(9)
+        assert [reporters(world, name) for name in "bc"] == ["ade", ""]
 
 
 def test_refusals_alone_start_no_check():
