@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+from random import Random
+
 import pytest
 import trio
 
@@ -27,6 +30,48 @@ async def test_a_newcomer_gossips_neither_members_nor_events_nor_records(autojum
         assert all(len(one.agent.living()) == 12 for one in (*members, newcomer))
         assert (newcomer.account, len(newcomer.agent.records())) == ((11, 0), 11)
         assert newcomer.agent.statistics().bytes_sent < 5_000
+
+
+async def test_greetings_that_overtake_the_list_are_not_gossiped(autojump_clock, tmp_path):
+    """With a snapshot, the first request of a restarted member already refutes its death."""
+    snapshot = tmp_path / "members"
+    async with open_cluster() as cluster:
+        await cluster.boot(11, meta=META)
+        last = await cluster.start(11, snapshot=snapshot)
+        await trio.sleep(5)
+        await cluster.kill(last)
+        await trio.sleep(5)
+
+        async def open_slow_port(bind, *, listener):
+            port = await cluster.network.open_port(bind, listener=listener)
+            dial = port.dial
+
+            async def dial_slow_stream(to):
+                stream = await dial(to)
+                stream.receive_stream.receive_some_hook = partial(trio.sleep, 0.01)
+                return stream
+
+            port.dial = dial_slow_stream
+            return port
+
+        newcomer = await cluster.start(
+            11, open_port=open_slow_port, random=Random(99), snapshot=snapshot
+        )
+        await trio.sleep(15)
+
+        assert len(newcomer.agent.living()) == 12
+        assert newcomer.agent.statistics().bytes_sent < 5_000
+
+
+async def test_newcomers_that_met_each_other_first_do_not_gossip_the_list(autojump_clock):
+    async with open_cluster() as cluster:
+        members = await cluster.boot(12, meta=META)
+        group = [await cluster.start(number, seeds=["10.0.0.13:7946"]) for number in (12, 13, 14)]
+        await group[0].agent.join([members[0].agent.address])
+        await trio.sleep(0.3)
+        assert all(len(one.agent.living()) == 15 for one in (*members, *group))
+        await trio.sleep(15)
+        assert all(one.agent.statistics().bytes_sent < 5_000 for one in group)
 
 
 async def test_a_newcomer_merges_the_clusters_of_its_seeds_at_once(autojump_clock):
