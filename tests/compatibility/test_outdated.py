@@ -27,11 +27,14 @@ pytestmark = [
 
 JOINER = """
 import sys, trio, catalog
+from catalog.operator import AgentStatus
 
 async def main(*join):
     config = catalog.AgentConfig("s2", server=True, bind="127.0.0.1:0", data_dir="s2", join=join)
-    async with catalog.open_catalog(config):
-        await trio.sleep_forever()
+    async with catalog.open_catalog(config) as agent:
+        while "not admitted" not in (why := await agent.call(AgentStatus.ready)):
+            await trio.sleep(0.1)
+        print(why)
 
 trio.run(main, *sys.argv[1:])
 """
@@ -97,7 +100,7 @@ async def test_a_registry_of_the_previous_release_that_joins_gets_no_vote(old, t
     async with catalog.open_catalog(config) as agent:
         await agent.put("key", b"before")
         said = await trio.to_thread.run_sync(run, old, tmp_path, "-c", JOINER, agent.address)
-        assert "install the later release" in said
+        assert "start it with their class and release" in said
         assert ("s1",) == agent.server.statistics().members.voters
         await agent.put("key", b"after")
 
