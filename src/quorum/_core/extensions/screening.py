@@ -54,7 +54,8 @@ def _problem(state: State, message: AppendEntries | InstallSnapshot) -> str:
         return f"both servers claim to lead term {state.term}"
     if not isinstance(message, AppendEntries):
         mark = message.mark
-        is_valid = mark.term <= message.term and mark.members_index <= mark.index <= NUMBER_MAX
+        has_valid_term = mark.term <= message.term and (mark.term == 0) == (mark.index == 0)
+        is_valid = has_valid_term and mark.members_index <= mark.index <= NUMBER_MAX
         return "" if is_valid else "its snapshot has an impossible index or term"
     if state.unsaved is not None and message.entries.last - state.unsaved >= ENTRIES_MAX:
         return f"more than {ENTRIES_MAX} entries have arrived at once"

@@ -25,7 +25,7 @@ def look_up(agent, secret):
 
 async def wait_reused(agent, secret):
     with trio.fail_after(30):
-        while await look_up(agent, secret) is not await look_up(agent, secret):
+        while await look_up(agent, secret) is not await look_up(agent, secret):  # noqa: ASYNC110
             await trio.sleep(0.01)  # lets virtual time pass
 
 
