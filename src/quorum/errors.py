@@ -54,6 +54,7 @@ __all__ = [
     "DiskFull",
     "DiskStalled",
     "Indeterminate",
+    "LockHeld",
     "MachineFailed",
     "MachineTooOld",
     "NotLeader",

@@ -61,6 +61,7 @@ trio.run(main, *sys.argv[1:])
 
 
 async def test_a_server_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+    """It exits, writes continue, and it votes once it is upgraded."""
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     async with quorum.serve(Counter(), directory=tmp_path / "n1", listen=first) as counter:
         await counter.do(Counter.add, 1)
@@ -77,6 +78,7 @@ async def test_a_server_of_the_previous_release_that_joins_gets_no_vote(old, tmp
 
 
 def test_a_database_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+    """It exits as a learner, so the only voter keeps writing."""
     import quorum_sqlite  # noqa: PLC0415 - an application
 
     old.compile_sqlite_extension()
@@ -94,6 +96,7 @@ def test_a_database_of_the_previous_release_that_joins_gets_no_vote(old, tmp_pat
 
 
 async def test_a_registry_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+    """The autopilot does not admit it, and tells it why."""
     config = catalog.AgentConfig(
         "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=tmp_path / "s1"
     )
@@ -106,6 +109,7 @@ async def test_a_registry_of_the_previous_release_that_joins_gets_no_vote(old, t
 
 
 def test_a_killed_stock_agent_starts_with_the_next_release(old, tmp_path):
+    """Its commands follow the library version, so the upgrade is no edit."""
     run(old, tmp_path, "-c", AGENT, "AgentRegistry", "kill")
     assert "40 keys" in run(NEW, tmp_path, "-c", AGENT, "AgentRegistry", "stop")
 

@@ -163,6 +163,7 @@ def joined_after_upgrade(seed: int) -> tuple[int, set[str]]:
 
 @pytest.mark.long
 def test_no_leader_promotes_a_server_that_is_too_old():
+    """Such servers exit, and some runs promote a new server that is recent enough."""
     exits, voters = zip(*map(joined_after_upgrade, range(1, 5)), strict=True)
     assert any(exits)
     assert {"n1", "n2", "n3", "new"} == set().union(*voters)

@@ -27,7 +27,7 @@ from quorum._values.table_fields import TableBase
 from quorumkit._read_only import PLAIN_CLASSES
 
 
-class SeenResult:
+class SeenResult:  # noqa: PLW1641 - results may be mutable, so it has no hash
     """A query's result, which equals another one only if a watch would report no change.
 
     Use it to skip the first result of a watch that replaces an earlier watch. It keeps a copy of
@@ -39,8 +39,6 @@ class SeenResult:
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, SeenResult) and not has_changed(self._result, other._result)
-
-    __hash__ = None  # type: ignore[assignment]
 
 
 def has_changed(old: Any, new: Any) -> bool:

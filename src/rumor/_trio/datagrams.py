@@ -110,8 +110,15 @@ class DatagramTransport:
                 "%(agent)s: cannot send a datagram to %(peer)s: %(error)s. Check `bind`, routes "
                 "and firewalls. Further errors of this kind only count in `datagrams_unsent`"
             )
-            fields: dict[str, Any] = {"agent": self.name, "peer": format_address(to)}
-            log_event(log, logging.WARNING, "datagram_unsent", text, error=error, **fields)
+            log_event(
+                log,
+                logging.WARNING,
+                "datagram_unsent",
+                text,
+                agent=self.name,
+                peer=format_address(to),
+                error=error,
+            )
 
     def _drop(self, source: Address, error: ProtocolError) -> None:
         match error:

@@ -564,6 +564,7 @@ async def test_an_operator_chooses_a_state_when_the_right_one_is_lost(tmp_path, 
 
 
 async def test_a_command_of_a_class_that_was_defined_again_says_so(autojump_clock):
+    """This happens when a notebook's cell runs twice. The advice is followed."""
     async with written(("ann",)) as cluster:
         again = release()
         with pytest.raises(TypeError, match=r"Users\.add was defined again.*close the server"):

@@ -57,6 +57,7 @@ async def site(nursery, tmp_path):
 
 @pytest.mark.parametrize(("how", "has_tls"), [("recover", True), ("restore", False)])
 async def test_old_servers_that_boot_stop_and_can_join_again(site, how, has_tls):
+    """They rejoin with empty disks, and the cluster is whole again."""
     if has_tls:
         issuer = Issuer(site.home)
         site.tls = {name: issuer.issue(name) for name in NAMES}
@@ -91,6 +92,7 @@ async def test_a_stopped_server_stays_out_while_the_survivor_is_down(site):
 
 
 async def test_a_copy_at_the_address_of_a_member_stops_no_running_server(site, caplog):
+    """The original member can return afterwards."""
     await site.found()
     await site.stop("n3")
     await site.restore()

@@ -36,10 +36,12 @@ def hear(world: World, name: str, update: Suspect | Dead) -> None:
 
 @pytest.mark.parametrize(("size", "survivors"), [(2, 1), (3, 2), (51, 50), (30, 3)])
 def test_all_know_of_crashes_within_a_second(size, survivors):
+    """The time is simulated, and covers single and mass crashes."""
     assert all(measure_crash((size, survivors, seed))[1] < 1 for seed in range(3))
 
 
 def test_the_monitor_outlasts_renewals_and_a_proxy_restart():
+    """A later crash is still detected quickly."""
     world = settled()
     world.run(130)
     world.stop_proxy("b")
@@ -52,6 +54,7 @@ def test_the_monitor_outlasts_renewals_and_a_proxy_restart():
 
 
 def test_a_member_that_opts_out_is_spared_when_its_neighbours_crash_too():
+    """Ordinary probes still find it later."""
     world = settled("abdef")
     world.config = Config(crash_detection=False)
     world.start("c", seeds="a")
@@ -169,6 +172,7 @@ def test_a_member_that_was_suspended_repeats_its_verification():
 
 
 def test_a_leave_on_a_lossy_network_is_no_crash():
+    """Its streams close too, but nobody reports it as failed."""
     for seed in range(30):
         world = settled(seed=seed)
         world.network.loss = 0.05

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from random import Random
+from typing import Any
 
 import pytest
 import trio
@@ -43,7 +44,7 @@ async def test_greetings_that_overtake_the_list_are_not_gossiped(autojump_clock,
         await trio.sleep(5)
 
         async def open_slow_port(bind, *, listener):
-            port = await cluster.network.open_port(bind, listener=listener)
+            port: Any = await cluster.network.open_port(bind, listener=listener)
             dial = port.dial
 
             async def dial_slow_stream(to):
@@ -64,6 +65,7 @@ async def test_greetings_that_overtake_the_list_are_not_gossiped(autojump_clock,
 
 
 async def test_newcomers_that_met_each_other_first_do_not_gossip_the_list(autojump_clock):
+    """All members still learn of each other at once."""
     async with open_cluster() as cluster:
         members = await cluster.boot(12, meta=META)
         group = [await cluster.start(number, seeds=["10.0.0.13:7946"]) for number in (12, 13, 14)]
@@ -75,6 +77,7 @@ async def test_newcomers_that_met_each_other_first_do_not_gossip_the_list(autoju
 
 
 async def test_a_newcomer_merges_the_clusters_of_its_seeds_at_once(autojump_clock):
+    """Although it does not gossip its first list, both sides learn of each other."""
     async with open_cluster() as cluster:
         members = await cluster.boot(4)
         members += [await cluster.start(number, seeds=["10.0.0.5:7946"]) for number in range(4, 8)]

@@ -32,6 +32,7 @@ async def test_only_holders_of_the_secret_join(autojump_clock, tmp_path, monkeyp
     ],
 )
 async def test_an_unusable_secret_is_refused(arguments, text):
+    """The error says what is wrong with it."""
     with pytest.raises(ConfigError, match=text):
         async with open_agent("ann", **arguments):
             pass

@@ -15,6 +15,7 @@ from rumor._trio import stream_transport
 
 
 async def test_each_kind_of_send_error_causes_one_warning(monkeypatch, caplog):
+    """Repeated errors are only counted."""
     kinds = (errno.ENETUNREACH, errno.EPERM)
     errors = cycle(kinds)
 
