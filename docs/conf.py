@@ -46,7 +46,7 @@ autosummary_generate = False  # reference_pages.py writes the pages
 
 def as_page(_: Sphinx, page: str, source: list[str]) -> None:
     """Make a page of an example's program, so that a link shows it and does not download it."""
-    if "examples/" in page:
+    if "examples/" in page or page.startswith("deploy/"):
         source[0] = f"---\norphan: true\n---\n# `{page}.py`\n\n````python\n{source[0]}````\n"
 
 

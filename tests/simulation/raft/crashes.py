@@ -197,9 +197,11 @@ class Rig:
 
     def _start(self, server: Server) -> None:
         chance = Random(f"{server.name} {server.life}")
-        server.core = Raft(
-            server.name, server.disk.load(), self.config, now=self.now, random=chance
-        )
+        recovered = server.disk.load()
+        try:
+            server.core = Raft(server.name, recovered, self.config, now=self.now, random=chance)
+        except ValueError as error:
+            raise Violation("Recovery", str(error)) from error
         server.machine = Lists()
         self.observer.started(server.name)
         self._do(server, self._step)
