@@ -35,7 +35,7 @@ class KnownAgents:
         self.conflicting: tuple[str, ...] = ()
         """The live servers with the data of another cluster, such as that before a recovery."""
         self.advertise_access_control: bool = False
-        """True if a server that has not left says that the cluster has access control."""
+        """True if a live agent or a failed server says that the cluster has access control."""
         self.missed_others = False
         """True if the agent knew of other members at its start, and reached none of them."""
         self._members: Mapping[str, rumor.Member] = {}
@@ -138,6 +138,7 @@ class KnownAgents:
         self.advertise_access_control = any(
             one.metadata.access_control and one.health is not MemberHealth.LEFT
             for one in self.present.values()
+            if one.server or one.alive
         )
         self.wake()
 

@@ -58,7 +58,7 @@ class AgentMetadata:
     kind: str = REGISTRY
     """The kind of the server: `REGISTRY` or `OBJECT`."""
     access_control: bool = False
-    """True if the server's cluster has access control or, until it knows, its settings do."""
+    """True if the cluster has access control. Until a server knows, its settings decide."""
 
     def to_meta(self) -> dict[str, str]:
         """Return the map that gossip sends."""
@@ -70,7 +70,7 @@ class AgentMetadata:
             ours |= {"agreed": "1"} if self.agreed else {}
             ours |= {"wan": self.wan} if self.wan else {}
             ours |= {"kind": self.kind}
-            ours |= {"acl": "1"} if self.access_control else {}
+        ours |= {"acl": "1"} if self.access_control else {}
         return ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
 
     @classmethod
