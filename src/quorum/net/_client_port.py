@@ -71,7 +71,8 @@ class ClientPort:
         self._server, self._tls = server, tls
         self.handshakes: Handshakes = Handshakes()
         """Those of all callers at this port, including other servers."""
-        self._connections: set[Connection] = set()
+        self._connections: dict[Connection, None] = {}
+        """Not a set, whose order depends on memory addresses: a simulation must be repeatable."""
         self._unchecked: list[Connection] = []
         self._check_duty, self._next_check = trio.Lock(), -inf
         self._refusals = Outage()
@@ -121,13 +122,13 @@ class ClientPort:
         async with background_tasks() as nursery:
             reader = FrameReader(limit=BODY_BYTES_MAX)
             connection = Connection(stream, reader, nursery, buffers_grew=self._limit_buffers)
-            self._connections.add(connection)
+            self._connections[connection] = None
             nursery.start_soon(self._check_connections)
             try:
                 with connection.scope:
                     await serve(connection, names)
             finally:
-                self._connections.discard(connection)
+                self._connections.pop(connection, None)
 
     async def _check_connections(self) -> None:
         """Send keepalives, and hang up on silent clients.
@@ -140,8 +141,9 @@ class ClientPort:
                     await trio.sleep_until(self._next_check)
                     self._next_check = trio.current_time() + CHECK_SECONDS
                     self._unchecked = list(self._connections)
-                for connection in self._connections.intersection(self._unchecked[:CHECKS_AT_ONCE]):
-                    connection.check(CLIENT_SILENT_CHECKS_MAX)
+                for connection in self._unchecked[:CHECKS_AT_ONCE]:
+                    if connection in self._connections:
+                        connection.check(CLIENT_SILENT_CHECKS_MAX)
                 del self._unchecked[:CHECKS_AT_ONCE]
                 await trio.lowlevel.checkpoint()
 
@@ -156,7 +158,7 @@ class ClientPort:
         while total > BUFFER_BYTES_MAX:
             largest = by_size.pop()
             total -= largest.buffered
-            self._connections.discard(largest)
+            self._connections.pop(largest, None)
             largest.scope.cancel()
             self._log_refusal(f"the buffers of all clients exceed {BUFFER_BYTES_MAX} bytes")
 
