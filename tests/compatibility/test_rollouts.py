@@ -247,7 +247,7 @@ class NextProducts(Products):
 
 @pytest.mark.parametrize(("old", "new"), [(Menu, NextMenu), (Products, NextProducts)])
 async def test_a_rehearsal_shares_nothing_with_the_state(nursery, autojump_clock, old, new):
-    """The migration edits a value that `deepcopy` shares. It runs once, or is refused."""
+    """The migration edits a value that a copy may share. It runs once, or is refused."""
     cluster = Cluster(nursery)
     await (await cluster.start(old, *NAMES)).do(old.set, Prices({"tea": {"amount": 5}}))
     await cluster.start(new, *NAMES)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from copy import deepcopy
+from copy import copy
 from unittest.mock import AsyncMock
 
 from quorum import Moment
@@ -181,9 +181,9 @@ def old_log_outlives_switch(patch):
 
 @broken(Named(f"{ROLLOUTS}::test_a_rehearsal_shares_nothing_with_the_state"))
 def rehearsal_shares_values(patch):
-    """The leader migrates the values that `deepcopy` shares twice."""
+    """The leader migrates the values that its rehearsal shares with the state twice."""
 
     def sabotaged(self, version):
-        self._migrate(deepcopy(self.state), Moment(), version)
+        self._migrate(copy(self.state), Moment(), version)
 
     patch.setattr(Replicated, "_rehearse", sabotaged)
