@@ -677,4 +677,4 @@ async def test_too_many_streams_at_a_time_are_refused() -> None:
         for _ in range(5):
             await stack.enter_async_context(await trio.open_tcp_stream(*a.address))
         await eventually(lambda: a.statistics().streams_refused == 3)
-        await eventually(lambda: a.statistics().streams_failed == 2)
+        await eventually(lambda: a.statistics().streams_failed == 5)  # the other two time out
