@@ -313,7 +313,7 @@ async def test_a_seed_with_a_wrong_address_reports_it(autojump_clock, wrong):
         for number in range(3):
             advertise = f"10.9.9.{number + 1}:7946" if number in wrong else None
             members.append(await cluster.start(number, seeds=seeds, advertise=advertise))
-        await trio.sleep(120)
+        await trio.sleep(150)  # six suspicions take 90 to 135 s if nobody can be reached
 
         for number, member in enumerate(members):
             assert ({Fault.ADDRESS.value} if number in wrong else set()) == causes(member)
