@@ -2,7 +2,7 @@
 
 Usage: quorum serve busy_shop:Shop --data-dir data -- uvicorn busy_shop:app --workers 2
 
-Start with the smaller `shop.py`. The soak test `python -m tests.life class` runs this program.
+Start with the smaller `shop.py`. The soak test `python -m tests.soak class` runs this program.
 """
 
 import asyncio

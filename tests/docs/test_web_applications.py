@@ -68,7 +68,7 @@ def test_the_shop_has_at_most_70_lines():
 
 @pytest.mark.long
 def test_the_shop_stores_a_repeated_order_once(start, tmp_path):
-    """`tests.life` takes a larger shop through kills."""
+    """`tests.soak` takes a larger shop through kills."""
     (web_port,) = free_ports(1)
     application = f"{sys.executable} -m uvicorn shop:app --port {web_port}"
     start(f"quorum serve shop:Shop --data-dir {tmp_path} -- {application}", EXAMPLES)

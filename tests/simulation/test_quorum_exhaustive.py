@@ -1,4 +1,4 @@
-"""Every order of events of two and three cores (`tests/sabotage` breaks rules for it to find)."""
+"""Every order of events of two and three cores (`tests/mutation` breaks rules for it to find)."""
 
 from __future__ import annotations
 

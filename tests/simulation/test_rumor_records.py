@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sabotage.records import ROWS
+from tests.mutation.records import ROWS
 from tests.simulation.gossip.record_chaos import run
 from tests.simulation.gossip.scenarios import SCENARIOS
 

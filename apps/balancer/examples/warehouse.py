@@ -5,7 +5,7 @@ Usage: warehouse.py NAME HOST:PORT DIRECTORY NUMBER_OF_FOUNDERS [SEED:PORT ...]
        uvicorn --factory warehouse:registered_app --host HOST --port 8000 --workers 2
 
 The first line runs a registry server, and the others run the workers on the same machine.
-The soak test `python -m tests.life registry` runs this program.
+The soak test `python -m tests.soak registry` runs this program.
 
 Tokens are enforced. The servers read the secret of the management token from MANAGEMENT_TOKEN, and
 the workers read theirs from CATALOG_TOKEN. `warehouse.py create-token` creates that token, once.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from apps.agent.tests.simulation.sabotage import ROWS
+from apps.agent.tests.simulation.mutations import ROWS
 from apps.agent.tests.simulation.users import AgentWorkload, DnsUsers
-from tests.sabotage.rows import rows_of_this_run
+from tests.mutation.rows import rows_of_this_run
 from tests.simulation.registry import outages
 from tests.simulation.registry.wan import federation
 

@@ -1,0 +1,220 @@
+"""Broken rules of the registry's access control and certificate roles."""
+
+from __future__ import annotations
+
+from catalog._callers import UNRESTRICTED, needs_of
+from catalog._node.access import server
+from catalog._node.access.enforcement import EnforcementFollower
+from catalog._node.access.known_tokens import KnownTokens
+from catalog._node.access.replication import Replication
+from catalog._node.local.registrations import Registration
+from catalog._node.server import RunningServer
+from catalog._registry import transactions
+from catalog._registry.access.authorizer import CheckedCaller
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.permissions import Permissions
+from catalog._registry.access.values import Enforcement
+from catalog._registry.keys.values import KeyValue
+from catalog._rpc import handshake
+from quorum._objects.replicated_object import Replicated
+from quorum._remote.gate import Gate
+from tests.mutation.rows import Named, broken
+
+ACCESS = "tests/catalog/node/access/"
+AUTHORIZER = f"{ACCESS}test_authorizer.py::test_"
+CUSTOM = f"{ACCESS}test_custom_features.py::test_"
+LASTING = f"{ACCESS}test_lasting_requests.py::test_"
+MODE = f"{ACCESS}test_mode.py::test_"
+UNDECLARED = Named(f"{CUSTOM}what_declares_nothing_needs_the_permission_of_its_feature[c1]")
+
+
+@broken(Named(f"{AUTHORIZER}lists_are_filtered_and_report_it"))
+def keys_not_filtered(patch):
+    """A list contains keys that the token may not read."""
+    patch.delattr(KeyValue, "visible_to")
+
+
+@broken(
+    Named(
+        "tests/catalog/registry/access/test_permissions.py::test_a_rule_for_one_name_does_not_cover_longer_names"
+    )
+)
+def prefix_decided_like_a_name(patch):
+    """Access to one key is taken for access to all keys that begin with it."""
+    patch.setattr(Permissions, "decide_below", Permissions.decide)
+
+
+@broken(Named(f"{ACCESS}test_operations.py::test_a_subscription_gets_nothing_after_a_revocation"))
+def subscription_not_checked(patch):
+    """A token that has once been valid is not looked up again, so its subscriptions go on."""
+    find, known = Tokens._valid_bearer, {}
+
+    def mutated(tokens, key, mode):
+        known[key] = known.get(key) or find(tokens, key, mode)
+        return known[key]
+
+    patch.setattr(Tokens, "_valid_bearer", mutated)
+    patch.setattr(Tokens, "_permissions_of", lambda *_: UNRESTRICTED)
+    patch.setattr(KnownTokens, "_note", lambda *_: None)
+
+
+@broken(
+    Named(f"{ACCESS}test_operations.py::test_a_server_denies_the_first_request_after_a_revocation")
+)
+def resolved_token_outlives_an_entry(patch):
+    """A server keeps a resolved token although its replica has changed."""
+    patch.setattr(KnownTokens, "_local_version", lambda _: "always the same")
+
+
+@broken(Named(f"{ACCESS}test_repeated_lookups.py::test_the_token_expires_without_an_entry"))
+def reused_lookup_outlives_its_token(patch):
+    """A server reuses the reply to a lookup after its token has expired."""
+    patch.setattr(KnownTokens, "is_valid_at", lambda *_: True)
+
+
+@broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))
+def certificate_role_ignored(patch):
+    """Any certificate of the authority opens the agent's port."""
+    patch.setattr(handshake, "check_role", lambda *_: None)
+
+
+@broken(UNDECLARED)
+def commands_open_by_default(patch):
+    """A method that declares no permission needs none."""
+    patch.setattr(
+        "catalog._registry.base.needs_of",
+        lambda method, *call: needs_of(method, *call) if hasattr(method, "needs") else [],
+    )
+
+
+@broken(UNDECLARED)
+def needs_not_checked_before_the_log(patch):
+    """A server logs the commands of its clients without asking the class."""
+
+    async def mutated(_gate, writes):
+        return writes
+
+    patch.setattr(Gate, "screen", mutated)
+    patch.setattr(Replicated, "check_write", lambda *_: None)
+
+
+@broken(Named(f"{AUTHORIZER}a_transaction_with_a_forbidden_step_does_nothing"))
+def transaction_judged_by_its_first_step(patch):
+    """Access control decides about only one step of a transaction."""
+    each = transactions._needs_of_each
+    patch.setattr(transactions, "_needs_of_each", lambda steps: each(steps[:1]))
+
+
+@broken(Named(f"{CUSTOM}a_query_sees_only_visible_rows"))
+def rows_not_hidden(patch):
+    """A query returns the rows that its sender may not see."""
+    patch.setattr(CheckedCaller, "visible", lambda _caller, value: value)
+
+
+@broken(Named(f"{CUSTOM}a_waiting_query_is_filtered_by_the_later_permissions"))
+def filtered_by_earlier_permissions(patch):
+    """A query that has waited returns what its sender could read before the wait."""
+    _keep_first_permissions(patch)
+
+
+@broken(Named(f"{LASTING}a_subscription_loses_and_gains_rows_with_its_permissions"))
+def copy_outlives_its_permissions(patch):
+    """A subscriber keeps the rows that its token may no longer read."""
+    _keep_first_permissions(patch)
+
+
+def _keep_first_permissions(patch):
+    find, known = Tokens._bearer, {}
+    patch.setattr(
+        Tokens,
+        "_bearer",
+        lambda it, token, mode: known.setdefault(token.accessor, find(it, token, mode)),
+    )
+
+
+@broken(
+    Named(
+        "tests/catalog/node/test_running.py::test_the_first_call_waits_until_access_control_is_in_force"
+    )
+)
+def started_without_a_guard(patch):
+    """A server takes calls before access control is in force."""
+    patch.setattr(
+        RunningServer, "is_serving", property(lambda _: True, lambda *_: None), raising=False
+    )
+
+
+@broken(Named(f"{CUSTOM}a_new_leader_decides_by_the_whole_log"))
+def decided_before_the_log_is_applied(patch):
+    """A new leader finds the permissions for a command in a state that is behind its log."""
+
+    async def nothing(*_, **__):
+        pass
+
+    patch.setattr("quorum._replica.replica.LocalClient.read_barrier", nothing)
+    patch.setattr(Gate, "_read", lambda gate, function: gate._server.look(function))
+
+
+@broken(
+    Named(
+        "tests/catalog/node/access/test_outages.py"
+        "::test_a_deleted_token_registers_nothing_after_a_failed_write"
+    )
+)
+def agent_lends_its_token(patch):
+    """An agent writes with its own token what only a revoked token has asked for."""
+    patch.setattr(Registration, "accepted", property(lambda _: True, lambda *_: None))
+
+
+@broken(Named(f"{ACCESS}test_renewals.py::test_a_worker_loses_its_row_with_its_permission"))
+def renewal_needs_nothing(patch):
+    """A worker without any policy keeps its exclusive row."""
+    patch.setattr("catalog._registry.kept._needs_to_keep", lambda _holder: ())
+
+
+@broken(
+    Named(
+        f"{ACCESS}test_callers_without_rights.py"
+        "::test_commands_that_change_nothing_are_answered_without_an_entry[c1]"
+    )
+)
+def anybody_may_log_a_no_op(patch):
+    """A caller without any right fills the log."""
+    allows = Permissions.allows
+    patch.setattr(Permissions, "allows", lambda it, *need: need[0] == "*" or allows(it, *need))
+
+
+@broken(Named(f"{CUSTOM}report_only_mode_protects_tables_and_built_in_methods"))
+def report_only_opens_built_in_methods(patch):
+    """Report-only mode takes a built-in method for one of the application's."""
+    patch.setattr("catalog._callers._is_built_in", lambda *_: False)
+
+
+@broken(
+    Named(
+        "tests/catalog/test_replicated.py::test_only_operators_of_a_guarded_class_manage_its_servers"
+    )
+)
+def everybody_operates_a_self_forming_cluster(patch):
+    """The agent's port of `open_replica` does not ask the class for its operators."""
+    patch.setattr("catalog._cluster.open_replica._allows_operator", lambda *_: True)
+
+
+@broken(Named(f"{MODE}the_first_table_turns_it_on_and_no_restart_turns_it_off"))
+def settings_overwrite_the_mode(patch):
+    """Each server that starts takes its cluster for one that has never had access control."""
+    patch.setattr(server, "_mode_and_origin", lambda _: (None, Enforcement(), ""))
+
+
+@broken(Named(f"{MODE}an_agent_that_cannot_ask_the_servers_serves_nobody"))
+def agent_trusts_its_settings(patch):
+    """An agent without a table answers everybody until a server tells it otherwise."""
+    patch.setattr(EnforcementFollower, "is_in_doubt", False)
+
+
+@broken(
+    Named("tests/simulation/test_catalog_protection.py::test_tokens_are_enforced_after_every_step")
+)
+def empty_primary_is_copied(patch):
+    """A secondary data centre copies the empty tables of a rebuilt primary."""
+    patch.setattr(Replication, "_tokens_at_risk", lambda *_: [])

@@ -1,0 +1,184 @@
+"""Broken rules of batteries."""
+
+from __future__ import annotations
+
+import trio
+
+from quorum._calls.undo import Claim
+from quorum._objects.batch_format import join_calls
+from quorum._remote.service import Service
+from quorum.batteries import _keep_alive as keep_alive
+from quorum.batteries import _leases as leases
+from quorum.batteries import _lock as lock
+from quorum.batteries._scheduling import clock_vote, timetable
+from quorum.batteries._scheduling import records as job_records
+from quorum.batteries._scheduling import scheduler as job_scheduler
+from quorum.batteries._scheduling import worker as job_worker
+from quorumkit._tasks.leased import Leased
+from tests.mutation.rows import Named, broken
+
+
+@broken(Named("tests/quorum/batteries/test_batteries_driver.py::test_a_lock_lets_one_in_at_a_time"))
+def lease_trusted_for_too_long(patch):
+    """A lock holder continues its block after its lease may have expired."""
+    patch.setattr(lock, "TRUSTED", 2.5)
+
+
+ELECTION = "tests/quorum/batteries/test_election.py::"
+LEASES = "tests/quorum/batteries/test_leases.py::"
+CLIENT = "tests/quorum/remote/test_client.py::"
+
+
+@broken(Named(LEASES + "test_no_key_is_taken_over_before_its_ttl_has_passed"))
+def key_expires_early(patch):
+    """Expires a key while its owner still relies on it."""
+    patch.setattr(leases, "_deadline", lambda ttl, at: at.time + ttl / 3)
+
+
+@broken(Named(CLIENT + "test_mistakes_of_a_client_stop_no_server"))
+def client_command_unchecked(patch):
+    """Appends a client's command without checking that the servers can apply it."""
+
+    async def mutated(service, header, calls, answers):
+        await answers.add(0, await service._server.propose(header + join_calls(calls)))
+
+    patch.setattr(Service, "_write", mutated)
+
+
+WAITING = "tests/quorum/batteries/test_waiting.py::"
+
+
+@broken(Named(WAITING + "test_a_wait_for_an_item_can_be_cancelled_at_any_moment"))
+def cancelled_wait_keeps_its_item(patch):
+    """Drops an item that was taken for a caller that is gone."""
+    patch.setattr(Claim, "abandon", lambda _claim: None)
+
+
+@broken(Named(ELECTION + "test_a_cancelled_job_keeps_the_lock_until_it_has_ended"))
+def lease_ends_with_the_cancellation(patch):
+    """A lease is not renewed while its cancelled block is still running."""
+    keep = lock.keep_renewing
+
+    def unshielded(holder, _until_the_end):
+        return keep(holder, trio.CancelScope())
+
+    patch.setattr(lock, "keep_renewing", unshielded)
+
+
+@broken(Named(WAITING + "test_a_thread_notices_the_loss_while_the_trio_thread_is_busy"))
+def lease_without_a_clock(patch):
+    """A token is valid until the trio thread says otherwise."""
+    patch.setattr(Leased, "seconds_left", lambda lease: 0.0 if lease._is_over else 1.0)
+
+
+FAIRNESS = "tests/quorum/batteries/test_fair_locks.py::"
+
+
+@broken(Named(FAIRNESS + "test_copies_that_work_in_a_loop_take_turns"))
+def lock_ignores_its_queue(patch):
+    """Grants a free lock to the first caller that asks, although others have waited longer."""
+    patch.setattr(lock, "takewhile", lambda _is_ahead, _waiters: ())
+
+
+@broken(Named(FAIRNESS + "test_a_waiter_that_gives_up_delays_nobody"))
+def cancelled_waiter_keeps_its_place(patch):
+    """Leaves a cancelled waiter in the queue."""
+
+    async def mutated(_reference):
+        pass
+
+    patch.setattr(lock._LockReference, "stop_waiting", mutated)
+
+
+TRY_LOCK = "tests/quorum/batteries/test_try_lock.py::"
+KEEP_ALIVE = "tests/quorum/batteries/test_keep_alive.py::"
+
+
+@broken(Named(TRY_LOCK + "test_an_attempt_respects_holders_that_a_recovery_has_forgotten"))
+def tried_lock_ignores_a_recovery(patch):
+    """Starts a block while a holder from before the recovery may still run."""
+    patch.setattr(lock, "_recovery_wait", lambda _recovered_at, _at: 0.0)
+
+
+@broken(Named(KEEP_ALIVE + "test_a_block_leaves_the_key_of_its_successor_alone"))
+def kept_key_deleted_by_its_former_owner(patch):
+    """Deletes a key on exit, whatever its version."""
+
+    async def mutated(target, command, key, _version):
+        await lock.do_eventually(target, command, key)
+
+    patch.setattr(keep_alive, "do_eventually", mutated)
+
+
+JOBS = "tests/quorum/batteries/scheduling/test_jobs.py::"
+MONTH = Named(
+    "tests/simulation/test_quorum_jobs.py::"
+    "test_each_due_time_of_a_month_is_run_to_its_end_once[spring]"
+)
+
+
+@broken(MONTH)
+def job_trusts_its_own_clock(patch):
+    """Runs a job by the clock of its copy, whatever the other clocks say."""
+    patch.setattr(clock_vote.ClockVote, "time_for", lambda _vote, _copy, clock, _time: clock)
+
+
+@broken(Named(JOBS + "test_a_run_that_is_interrupted_is_repeated_and_can_tell"))
+def interrupted_run_is_forgotten(patch):
+    """Takes each run for ended, so that a successor does not repeat it."""
+    patch.setattr(job_records.JobRecord, "unfinished_run", None)
+
+
+@broken(Named(JOBS + "test_the_times_that_an_outage_has_missed_lead_to_one_run"))
+def missed_times_cause_a_storm(patch):
+    """Runs a job for each due time that an outage has missed."""
+    patch.setattr(job_scheduler, "CATCH_UP_SECONDS", float("inf"))
+
+
+@broken(Named(JOBS + "test_a_restart_skips_and_repeats_nothing"))
+def stop_interrupts_a_short_run(patch):
+    """Cancels a run at once when its copy stops, so that each rollout repeats runs."""
+
+    async def mutated(_scheduler, _since):
+        pass
+
+    patch.setattr(job_scheduler.Scheduler, "stop", mutated)
+
+
+CLAIMS = Named(JOBS + "test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once")
+
+
+@broken(CLAIMS)
+def claim_ignores_the_lease(patch):
+    """Lets a worker begin a run although another worker has the job's lock."""
+    patch.setattr(lock.Lock, "_has_expired", lambda _lock, _at: True)
+
+
+@broken(CLAIMS)
+def due_time_is_claimed_twice(patch):
+    """Forgets which due times have been run."""
+    patch.setattr(job_records.JobRecord, "is_settled", lambda _record, _due: False)
+
+
+@broken(Named(JOBS + "test_a_job_leaves_broken_machines"))
+def job_returns_to_a_broken_machine(patch):
+    """Treats all workers alike, whatever has become of their runs."""
+    patch.setattr(job_records.JobRecord, "rank", lambda _record, _worker: 0)
+
+
+@broken(Named(JOBS + "test_clocks_in_1970_have_no_vote"))
+def clock_in_1970_votes(patch):
+    """Believes a clock that was never set."""
+    patch.setattr(job_worker, "EARLIEST", timetable.EPOCH)
+
+
+@broken(Named(LEASES + "test_a_revision_that_a_lagging_server_lacks_is_not_refused"))
+def revision_checked_by_stale_read(patch):
+    """A lagging server makes a valid revision look like one from another cluster."""
+    verify = leases.Changes._verify
+
+    def mutated(changes, revision):
+        changes._seems_ahead = True
+        verify(changes, revision)
+
+    patch.setattr(leases.Changes, "_verify", mutated)

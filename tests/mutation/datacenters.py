@@ -1,0 +1,90 @@
+"""Broken rules of several data centres; a chapter of `tests.mutation.registry`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+
+from catalog import AgentConfig, Indeterminate
+from catalog._registry.keys.part import Keys
+from catalog._servers.servers import Servers
+from catalog._wan.pool import Pool
+from catalog.errors import NoServers
+from catalog.lowlevel import RunningNode
+from tests.mutation.registry_runs import RegistryRuns, named
+from tests.mutation.rows import broken
+
+
+def across(promises: str) -> RegistryRuns:
+    """Return a watcher that simulates two data centres and expects one of these violations."""
+    return RegistryRuns(promises, datacenters=2)
+
+
+# --- isolation between data centres ---
+
+
+@broken(named("wan/test_datacenters.py::test_agents_of_two_data_centres_do_not_gossip"))
+def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
+    """Binds gossip to the cluster's name alone, so that one wrong address mixes the pools."""
+    for name in ("pool", "pool_wan"):
+        patch.setattr(AgentConfig, name, property(lambda config: config.cluster))
+
+
+@broken(across("Crosstalk|Once|Copy|Fencing|Linearizability|Order|Index|Age"))
+def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
+    """An agent answers a request for another data centre locally."""
+    patch.setattr(RunningNode, "_is_distant", lambda *_: False)
+
+
+@broken(across("Copy|Order|Convergence|Age|Index"))
+def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
+    """A subscription to another data centre continues in the local one."""
+    following = Servers.following
+    patch.setattr(
+        Servers, "following", lambda it, *args, **kwargs: following(it.at(""), *args, **kwargs)
+    )
+
+
+# --- writes ---
+
+
+@broken(named("test_promise.py::test_an_outage_says_truthfully_what_is_in_doubt"))
+def lost_write_called_undone(patch: pytest.MonkeyPatch) -> None:
+    """An agent says that nothing was written when it cannot know."""
+    do = Servers.do
+
+    async def mutated(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return await do(*args, **kwargs)
+        except Indeterminate as error:
+            raise NoServers(str(error)) from error
+
+    patch.setattr(Servers, "do", mutated)
+
+
+@broken(named("wan/test_datacenters.py::test_unreachable_data_centres_delay_nothing"))
+def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
+    """Each write depends on a primary data centre, as Consul's tokens do."""
+    do = Servers.do
+
+    async def mutated(servers: Servers, command: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if command is Keys.put:
+            await servers.at("primary").read(Keys.get, "key")
+        return await do(servers, command, *args, **kwargs)
+
+    patch.setattr(Servers, "do", mutated)
+
+
+# --- the pool of all servers ------------------------------------------------------------------
+
+
+@broken(named("wan/test_datacenters.py::test_one_address_joins_all_servers_of_both"))
+def neighbours_not_brought_in(patch: pytest.MonkeyPatch) -> None:
+    """Servers do not bring their local peers into the WAN pool."""
+
+    async def mutated(*_: object) -> None:
+        await trio.sleep_forever()
+
+    patch.setattr(Pool, "_bridge", mutated)

@@ -1,0 +1,123 @@
+"""The mutation table of published records: `python -m tests.mutation.records`."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from rumor._core import records, updates
+from rumor._core.members import LIVE
+from rumor._core.record_set import RecordChange, RecordDelta, RecordSet
+from tests.mutation.gossip import Chaos, nothing
+from tests.mutation.rows import Named, Row, broken
+from tests.simulation.gossip import record_chaos
+
+STAYS_DELETED = (
+    "tests/rumor/core/test_records.py::"
+    "test_a_deleted_key_stays_deleted_when_its_owner_fails_and_returns"
+)
+"""The simulator needs too many seeds to find a slower member at this moment."""
+
+simulated = partial(Chaos, simulate=partial(record_chaos.run, nodes=3))
+
+
+def named(test: str) -> Named:
+    """Return the watcher for a unit test of the records, which must fail."""
+    return Named(f"tests/rumor/core/test_records.py::test_{test}", rows="tests.mutation.records")
+
+
+@broken(simulated("RecordState"))
+def change_applied_across_a_gap(patch: pytest.MonkeyPatch) -> None:
+    """A change is applied before its predecessors, so a deletion among them is lost."""
+    add = RecordSet.add
+
+    def mutated(copy: RecordSet, change: RecordChange) -> bool:
+        copy.version = max(copy.version, change.version - 1)
+        return add(copy, change)
+
+    patch.setattr(RecordSet, "add", mutated)
+
+
+@broken(simulated("RecordState"))
+def delta_deletes_nothing(patch: pytest.MonkeyPatch) -> None:
+    """Keys that a delta does not list are kept."""
+    merge = RecordSet.merge
+
+    def mutated(copy: RecordSet, delta: RecordDelta) -> Any:
+        return merge(copy, evolve(delta, entries=copy.delta(0).entries + delta.entries))
+
+    patch.setattr(RecordSet, "merge", mutated)
+
+
+@broken(Named(STAYS_DELETED, rows="tests.mutation.records"))
+def version_forgotten_with_the_copy(patch: pytest.MonkeyPatch) -> None:
+    """After a false failure an older state is accepted, so deleted records reappear."""
+    patch.setattr(records, "_floor", lambda *_: 0)
+
+
+@broken(simulated("RecordOwner"))
+def records_outlive_a_failure(patch: pytest.MonkeyPatch) -> None:
+    """The records of a member that failed or left stay."""
+    drop = records.on_member
+    patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE and drop(*args))
+
+
+@broken(simulated("RecordOwner"), named("the_records_of_a_process_end_when_another_replaces_it"))
+def records_outlive_a_restart(patch: pytest.MonkeyPatch) -> None:
+    """The records of a process stay when another one has replaced it."""
+    drop = records.on_member
+    patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE or drop(*args))
+
+
+@broken(
+    simulated("RecordConvergence"),
+    named("an_exchange_sends_and_requests_the_changes_that_were_missed"),
+)
+def no_anti_entropy_for_records(patch: pytest.MonkeyPatch) -> None:
+    """Exchanges leave out records, so a member that missed a change never gets it."""
+    patch.setattr(records, "compare", lambda *_: ((), ()))
+
+
+@broken(simulated("RecordConvergence"))
+def no_eager_push(patch: pytest.MonkeyPatch) -> None:
+    """Changes are not forwarded, and arrive later than stated."""
+    patch.setattr(records, "_forward", nothing)
+
+
+@broken(simulated("RecordEvents"))
+def change_without_an_event(patch: pytest.MonkeyPatch) -> None:
+    """Subscribers do not learn of changes."""
+    patch.setattr(records, "_report", nothing)
+
+
+# The run must be long enough to fill the outbox; otherwise only the lack of convergence shows.
+@broken(Chaos("RecordMemory", lambda seed, **_: record_chaos.run(seed, nodes=3, periods=300)))
+def outbox_without_a_limit(patch: pytest.MonkeyPatch) -> None:
+    """Changes stay in the outbox, which grows with each of them."""
+    patch.setattr(records, "WINDOW", 1 << 60)
+    patch.setattr(records, "send_batch", nothing)
+
+
+@broken(simulated("RecordMemory"))
+def floors_outlive_the_member(patch: pytest.MonkeyPatch) -> None:
+    """The version of a member that was removed from the list is kept for ever."""
+    reap = updates.reap
+
+    def mutated(state: Any, name: str) -> None:
+        floors = dict(state.records.floors)
+        reap(state, name)
+        state.records.floors = floors
+
+    patch.setattr(updates, "reap", mutated)
+
+
+ROWS: dict[str, Row] = {row.name: row for row in list(vars().values()) if isinstance(row, Row)}
+
+if __name__ == "__main__":
+    from tests.mutation.__main__ import main
+
+    sys.exit(main(rows=ROWS))

@@ -1,0 +1,53 @@
+"""The watcher for registry rules, which simulates one or several data centres."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from attrs import frozen
+
+from tests.mutation.rows import Named, Row, Verdict
+from tests.simulation.registry import Report, run
+from tests.simulation.registry.wan import federation
+from tests.simulation.registry.wan.workload import WanWorkload
+
+__all__ = ["RegistryRuns", "named"]
+
+SECONDS = 60.0
+SEEDS_MAX = 20
+"""The limit on seeds per row. It is generous, because draws change with the simulator."""
+
+
+def named(test: str) -> Named:
+    """Return a watcher that runs a test of `tests/catalog`, for a row of `registry`."""
+    return Named(f"tests/catalog/{test}", rows="tests.mutation.registry")
+
+
+@frozen
+class RegistryRuns:
+    """Simulates seed after seed until one violates an invariant that depends on the rule."""
+
+    promises: str
+    """A regular expression for the names of those invariants."""
+    datacenters: int = 1
+    users: type[WanWorkload] = WanWorkload
+    """The users of several data centres."""
+
+    def watch(self, row: Row) -> Verdict:
+        """See `Watcher.watch`."""
+        with pytest.MonkeyPatch.context() as patch:
+            row.break_rule(patch)
+            for count in range(1, SEEDS_MAX + 1):
+                violations = self.play(count - 1).violations
+                if violations:
+                    promise = violations[0].promise
+                    caught = re.fullmatch(self.promises, promise) is not None
+                    return Verdict(f"simulation: {promise}", caught, count)
+        return Verdict(f"simulation: {self.promises}", caught=False, seeds=SEEDS_MAX)
+
+    def play(self, seed: int) -> Report:
+        """Run one seed."""
+        if self.datacenters == 1:
+            return run(seed, seconds=SECONDS)
+        return federation.run(seed, datacenters=self.datacenters, seconds=SECONDS, users=self.users)
